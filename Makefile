@@ -1,19 +1,19 @@
-# `make demo` and `make test` need only Python 3.11 or newer, make and a package index, and install
+# `make demo` and `make test` need only Python 3.14 or newer, make and a package index, and install
 # into .venv and .tox.  `make test-all` also installs the programs that the system tests need.
 
-RECENT = import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
-PYTHON ?= $(shell for python in python3 python3.13 python3.12 python3.11 python; do \
+RECENT = import ensurepip, sys; sys.exit(sys.version_info < (3, 14))
+PYTHON ?= $(shell for python in python$$(cat .python-version) python3 python; do \
 	$$python -c '$(RECENT)' 2>/dev/null && echo $$python && break; done)
 
 # Its argument is the command that gets Debian's package of venv, where that is missing.
-NEW_VENV = $(if $(PYTHON),,echo "PyBOINC needs Python 3.11 or newer, with its venv" && \
+NEW_VENV = $(if $(PYTHON),,echo "PyBOINC needs Python 3.14 or newer, with its venv" && \
 	$(1) python3-venv &&) $(or $(PYTHON),python3) -m venv --clear .venv
 
 # uv, which makes the environments of the tests, does not read which index pip is to use, nor
 # whose certificates: those that the system trusts will do.
 INDEX = $(shell .venv/bin/python -m pip config list 2>/dev/null | sed -n "s/^[^=]*\.index-url='\(.*\)'/\1/p" | tail -n 1)
 
-TOX_PACKAGES = "tox>=4.64" "tox-uv>=1.39"
+TOX_PACKAGES = "tox>=4.71" "tox-uv>=1.40"
 TOX = UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox
 
 # Runs one of the tools in tests/support.
@@ -22,12 +22,16 @@ SUPPORT = PYTHONPATH=tests/support:tests/support/codec_cases .venv/bin/python
 # What `make test-all` takes from conda-forge, each into a directory of its own.  A name without
 # a version gets the newest.
 CONDA = .tox/.conda
-FROM_CONDA ?= python-3.12 python-3.14 python actionlint-1.7
+FROM_CONDA ?= python actionlint-1.7 ucrt
 
 # pyenv keeps its interpreters out of PATH.  What is missing altogether, tox skips, and says so.
 # The newest Python stays out of PATH, where it could hide one with a number.
-PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions/3.*/bin) \
-	$(patsubst %,"$(CURDIR)"/$(CONDA)/%/bin,$(filter-out python,$(FROM_CONDA))))
+PYENV = $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions
+PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(PYENV)/3.*/bin) \
+	$(patsubst %,"$(CURDIR)"/$(CONDA)/%/bin,$(filter python-%,$(FROM_CONDA))))
+
+# CPython's own tests of executors, for a Python that comes without them.
+export PYBOINC_TEST_CPYTHON ?= $(dir $(lastword $(wildcard $(PYENV)/3.1?*/lib/*/test/test_concurrent_futures)))
 
 # What some tests need beside Python: a program, and Debian's package that has it.  Where it can
 # not be installed, these tests are left out, and say so; under CI that fails the run.  Debian's own
@@ -76,10 +80,12 @@ endif
 
 # Without micromamba, what it would install is left out; under CI that fails the run.
 WITHOUT_CONDA = $(if $(CI)$(shell command -v micromamba),,yes)
+# Microsoft's C runtime, for the tests under Wine.
+$(CONDA)/ucrt: PLATFORM = --platform win-64
 $(CONDA)/%:
 ifeq ($(WITHOUT_CONDA),)
 	micromamba create --quiet --yes --root-prefix "$(CURDIR)/$(CONDA)" --prefix "$(CURDIR)/$@" \
-		--override-channels --channel conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
+		--override-channels --channel conda-forge $(PLATFORM) $(subst -,=,$*) || { rm -rf $@; exit 1; }
 else
 	@echo "micromamba is missing: $* is not installed"
 endif

@@ -61,7 +61,7 @@ def pss(session: int) -> float:
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
             parents[int(path.parent.name)] = int(path.read_text().rpartition(")")[2].split()[1])
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     found = {session}
     size = 0

@@ -59,7 +59,7 @@ import os
 import sys
 from _thread import _local
 from functools import partial, update_wrapper, wraps
-from types import FrameType, MethodType
+from types import BuiltinFunctionType, FrameType, MethodType
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ def subscribe(subscriber: Subscriber, *events: str) -> None:
         if not _SUBSCRIBERS:
             sys.addaudithook(publish)
         if event in _UNAUDITED_FUNCTIONS and event not in _SUBSCRIBERS:
-            _publish_calls(_UNAUDITED_FUNCTIONS[event], event)
+            _observe(_UNAUDITED_FUNCTIONS[event], event)
         _SUBSCRIBERS.setdefault(event, []).append(subscriber)
 
 
@@ -124,8 +124,22 @@ def publish(
             subscriber(event, arguments)
 
 
-def _publish_calls(name: str, event: str) -> None:
-    real = getattr(os, name)
+def _observe(name: str, event: str) -> None:
+    _publish_calls(os, name, event)
+    if event != STAT_CALLED:
+        return
+    for test in ("exists", "isfile", "isdir"):
+        if isinstance(getattr(os.path, test), BuiltinFunctionType):  # on Windows, without os.stat
+            _publish_calls(os.path, test, event)
+    if sys.version_info < (3, 11):
+        # pathlib keeps os.stat in a class, where a Python function would become a method.
+        import pathlib
+
+        pathlib._NormalAccessor.stat = staticmethod(os.stat)
+
+
+def _publish_calls(module: Any, name: str, event: str) -> None:
+    real = getattr(module, name)
     notify = publish  # globals may be None at shutdown
 
     # Unlike the result of `wrap`, a function keeps its name and key in `pool.map(os.stat, paths)`.
@@ -134,12 +148,7 @@ def _publish_calls(name: str, event: str) -> None:
         notify(event, (path, options.get("dir_fd")))
         return real(path, **options)
 
-    replace(os, name, observed)
-    if sys.version_info < (3, 11) and name == "stat":
-        # pathlib keeps os.stat in a class, where a Python function would become a method.
-        import pathlib
-
-        pathlib._NormalAccessor.stat = staticmethod(observed)
+    replace(module, name, observed)
 
 
 def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:

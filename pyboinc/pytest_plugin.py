@@ -448,7 +448,7 @@ def _find_file(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> 
 # The newer option wrapper=True needs version 1.1 of pluggy, pytest's plugin library.  With an older
 # version it would crash every pytest run, since this plugin is always loaded.
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add to a failing test's report its seed, its files, and commands that repeat the failure."""
     outcome = yield
     if outcome.excinfo or not (report := outcome.get_result()).failed:

@@ -126,7 +126,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_report_header() -> list[str]:
     header = [f"PyBOINC: PYBOINC_TEST_SEED={SEED} repeats this order of tests"]
-    if not _has_tests_of_executors():
+    if not (os.environ.get("PYBOINC_TEST_CPYTHON") or _has_tests_of_executors()):
         header.append("PyBOINC: without Python's own tests of executors, which this Python lacks")
     return header
 

@@ -25,7 +25,7 @@ jobs:
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           if [ -e "$setting" ]; then echo 0 > "$setting"; fi
-      - name: Install Python and make
+      - name: Install Debian's Python and make
         run: |
           apt-get update
           apt-get install --yes bzip2 ca-certificates curl git make procps python3-venv
@@ -34,10 +34,14 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install the project's Python
+        run: |
+          micromamba create --yes --prefix /opt/python --channel conda-forge "python=$(cat .python-version)"
+          ln -s "/opt/python/bin/python$(cat .python-version)" /usr/local/bin
       # Other Pythons are skipped where they are missing, so get them all.
       - run: .ci/run
         env:
-          FROM_CONDA: python-3.8 python-3.12 python-3.13 python-3.14 python actionlint-1.7
+          FROM_CONDA: python-3.8 python actionlint-1.7 ucrt
 
   macos:
     runs-on: macos-15
@@ -48,5 +52,5 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make test-macos PYTHON=python

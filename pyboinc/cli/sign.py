@@ -51,7 +51,7 @@ class SignableArchive:
             fields, zipped = open_archive(
                 disk.read_bounded(self.signed_path, MAX_SIGNED_BYTES), public_key
             )
-        except (FileNotFoundError, RejectedArchive):
+        except FileNotFoundError, RejectedArchive:
             return False
         return fields["slave"] == self.slave and zipped == self.data
 

@@ -87,7 +87,7 @@ def count_cores() -> int:
     """Return the number of processor cores that this process may use."""
     try:
         return len(os.sched_getaffinity(0))
-    except (AttributeError, OSError):  # macOS, or a sandbox that forbids it
+    except AttributeError, OSError:  # macOS, or a sandbox that forbids it
         return os.cpu_count() or 1
 
 

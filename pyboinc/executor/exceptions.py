@@ -108,7 +108,7 @@ def _instantiate(cls: type[BaseException], arguments: tuple[Any, ...]) -> BaseEx
         error = base.__new__(cls, *arguments)
         base.__init__(error, *arguments)  # type: ignore[misc]  # the built-in __init__
         return error
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         pass  # UnicodeDecodeError, for example, requires specific arguments
     try:
         return Exception.__new__(cls, str(arguments))

@@ -41,7 +41,6 @@ _MAX_PLAIN_INT_BITS = 1 << 13
 _ESTIMATED_BYTES_PER_ARGUMENT = 64
 
 _CACHED_FUNCTION_TYPE = type(functools.cache(print))
-_PLACEHOLDER = getattr(functools, "Placeholder", object())  # Python has it from 3.14 on
 
 FUNCTION_TYPES = FunctionType, BuiltinFunctionType, type, _CACHED_FUNCTION_TYPE
 
@@ -254,13 +253,13 @@ def join_arguments(bound: tuple[Any, ...], later: Sequence[Any]) -> tuple[Any, .
     The *later* arguments first fill each ``functools.Placeholder``, and the rest are appended.
     """
     remaining = iter(later)
-    filled = [next(remaining, item) if item is _PLACEHOLDER else item for item in bound]
+    filled = [next(remaining, item) if item is functools.Placeholder else item for item in bound]
     return (*filled, *remaining)
 
 
 def placeholder_count(bound: tuple[Any, ...]) -> int:
     """Return how many of a partial's *bound* arguments are ``functools.Placeholder``."""
-    return sum(item is _PLACEHOLDER for item in bound)
+    return sum(item is functools.Placeholder for item in bound)
 
 
 def _without_wrapper_attributes(function: Any) -> Any:

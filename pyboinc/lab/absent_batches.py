@@ -37,7 +37,7 @@ def may_return(lab: Path, name: str) -> bool:
 def _name_if_unfinished(batch: Path) -> str | None:
     try:
         metadata = json.loads((batch / RELATIVE_PATHS.lab.metadata).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     name: str | None = metadata.get("name")
     return None if metadata.get("was_finished") else name

@@ -57,7 +57,7 @@ class DiskSpace:
             self.is_full = not self._reserve.exists() or self._free_bytes() < _RESERVE_BYTES // 2
             if self.is_full:
                 disk.remove(self._reserve)
-        except (JobDirectoryError, OSError):
+        except JobDirectoryError, OSError:
             return  # the batches report whatever else is wrong with the disk
         if self.is_full and not was_full:
             say(

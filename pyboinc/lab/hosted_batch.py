@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pyboinc.errors import BackendError, JobDirectoryError, PyboincError
 from pyboinc.jobs.backend_api import Counts, WaitReason
@@ -43,8 +43,6 @@ from pyboinc.server.web.transfers import Transfers
 from pyboinc.server.web.wrong_passwords import WrongPasswords
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import log
-
-_T = TypeVar("_T")
 
 _SECONDS_FOR_ROOM = 30.0
 """How long an upload waits for the lab to delete outputs that their masters have fetched."""
@@ -182,7 +180,7 @@ class HostedBatch(DatabaseBackend):
             self.failure = BackendError(f"the lab met an internal error, {error!r}; see its log")
             raise self.failure from error
 
-    async def run(self, action: Callable[[], _T]) -> _T:
+    async def run[T](self, action: Callable[[], T]) -> T:
         """Run *action* in a transaction for the web server; respond with 503 if that fails."""
         try:
             return await self._lab.run(self.transaction()(action))

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.errors import BackendError, JobDirectoryError, RejectedResult
@@ -33,8 +33,6 @@ from pyboinc.lab.lab_project import LabProject
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import excerpt_line, pluralize, printable_line
 from pyboinc.utils.messages.log import log
-
-_T = TypeVar("_T")
 
 _SECONDS_PER_TURN = 0.1  # how long jobs are created before other requests get a turn
 
@@ -122,7 +120,7 @@ class LabBatch:
     def __str__(self) -> str:
         return f"{self.person}'s {self.title} ({self.id})"
 
-    async def in_thread(self, function: Callable[..., _T], *arguments: Any) -> _T:
+    async def in_thread[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a *function* that uses this batch outside the event loop, one call at a time."""
         if self._project is not None:
             return await self._project.run(function, *arguments)

@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc.jobs.waits.facts import Advice
 from pyboinc.lab.hosts.computers import Computers
@@ -22,8 +22,6 @@ from pyboinc.server.batch_database.store import Store
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.files.keys import TransferSecret, same_secret
 from pyboinc.server.scheduler.held_results import HeldResults
-
-_T = TypeVar("_T")
 
 
 class AccountKeys:
@@ -97,7 +95,7 @@ class LabProject:
     def _has_work(self, host: Host) -> bool:
         return any(held.at(host) for held in self.held_results)
 
-    async def run(self, function: Callable[..., _T], *arguments: Any) -> _T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Call *function* in the project's thread."""
         return await asyncio.wrap_future(self.thread.submit(function, *arguments))
 

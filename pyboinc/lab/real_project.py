@@ -200,7 +200,7 @@ def _why_key_is_unusable(key_file: Path, project: Project) -> str | None:
 def _has_server_key(project: Project) -> bool:
     try:
         public_key = signing.read_public_key(project.public_key_file)
-    except (FileNotFoundError, RejectedArchive):
+    except FileNotFoundError, RejectedArchive:
         return False
     return load_server_key(project, public_key) is not None
 

@@ -157,7 +157,7 @@ def warn_of_forgotten_master(program: str) -> None:
     try:
         with open(program, "rb") as file:
             nodes = ast.walk(ast.parse(file.read()))
-    except (OSError, SyntaxError, ValueError):
+    except OSError, SyntaxError, ValueError:
         return
     used = {node.id if isinstance(node, ast.Name) else getattr(node, "attr", "") for node in nodes}
     if "pyboinc_call" in used and "pyboinc_master" not in used:

@@ -222,7 +222,7 @@ def wants_job(handler: Callable[..., object]) -> bool:
     """
     try:
         parameters = signature_of(handler).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
     positional = [parameter for parameter in parameters if parameter.kind in kinds]
@@ -242,7 +242,7 @@ def _check_function(name: str, function: object, argument_count: int) -> None:
         )
     try:
         signature = signature_of(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return  # some C functions have no signature
     try:
         signature.bind(*[None] * argument_count)

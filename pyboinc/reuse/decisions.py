@@ -24,11 +24,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Generic, TypeVar
 
 from pyboinc.utils.messages.log import log
-
-Facts = TypeVar("Facts")
 
 
 class Decision(Enum):
@@ -43,7 +40,7 @@ class Decision(Enum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class DecisionRule(Generic[Facts]):
+class DecisionRule[Facts]:
     """A row of a decision table: if it *applies*, the run takes its *decision*."""
 
     name: str
@@ -259,7 +256,7 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
 )
 
 
-def decide(cases: Iterable[DecisionRule[Facts]], facts: Facts) -> DecisionRule[Facts]:
+def decide[Facts](cases: Iterable[DecisionRule[Facts]], facts: Facts) -> DecisionRule[Facts]:
     """Return the first of *cases* that applies, and log its name."""
     case = next(case for case in cases if case.applies(facts))
     log.info("earlier results: %s, so %s", case.name, case.decision.name)

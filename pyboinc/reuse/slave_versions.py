@@ -70,7 +70,7 @@ class SlaveVersions:
         if version not in self._members_by_version:
             try:
                 self.add(version, self._directory.archives.read(version))
-            except (FileNotFoundError, RejectedResult, BadZipFile, ValueError):
+            except FileNotFoundError, RejectedResult, BadZipFile, ValueError:
                 self._members_by_version[version] = None
         return self._members_by_version[version]
 

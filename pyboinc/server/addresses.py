@@ -163,7 +163,7 @@ def _read_port(path: Path, host: str) -> int:
     try:
         address = json.loads(path.read_bytes())
         return int(address["port"]) if address["host"] == host else 0
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return 0
 
 

@@ -15,20 +15,18 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from pyboinc.errors import PyboincError
 from pyboinc.system.polling import wait_readable
 from pyboinc.worker import processes
-
-_T = TypeVar("_T")
 
 _POLL_SECONDS = 0.05
 _MAX_ACTIONS_PER_TURN = 500  # how many run before the main loop does other work
 
 
 class ActionRunner(Protocol):
-    async def run(self, action: Callable[[], _T]) -> _T:
+    async def run[T](self, action: Callable[[], T]) -> T:
         """Run *action* in the project's thread; return its result when its changes are durable."""
 
 
@@ -42,8 +40,8 @@ class ActionQueue(ActionRunner):
 
     # These methods run in the web server's thread.
 
-    async def run(self, action: Callable[[], _T]) -> _T:
-        future: Future[_T] = Future()
+    async def run[T](self, action: Callable[[], T]) -> T:
+        future: Future[T] = Future()
         self._waiting.append((action, future))
         self._wake()
         return await asyncio.wrap_future(future)
@@ -72,7 +70,7 @@ class ActionQueue(ActionRunner):
                 continue  # cancelled, because the client disconnected
             try:
                 self._completions.append(partial(future.set_result, action()))
-            except (PyboincError, OSError):
+            except PyboincError, OSError:
                 raise  # a disk or database failure is fatal for the project
             except Exception as error:  # noqa: BLE001  # fails only this client's request
                 self._completions.append(partial(future.set_exception, error))

@@ -67,7 +67,7 @@ def _start_guard(reader: int, leader: int) -> None:
         if leader != os.getpid():  # the child may not have created its group yet
             os.setpgid(leader, leader)
         shell = os.posix_spawn("/bin/sh", command, {}, file_actions=actions, setpgroup=leader)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         if leader == os.getpid():
             raise
         return  # the child has already exited

@@ -194,7 +194,7 @@ def locate_entry(path: str) -> LayerPaths | None:
 def _locate_resolved(visible: str) -> LayerPaths | None:
     try:
         overlay = _mounted[os.stat(os.path.dirname(visible)).st_dev]
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return None
     name = os.path.relpath(visible, overlay.path)
     return LayerPaths(visible, f"{overlay.upper}/{name}", f"{overlay.lower}/{name}")

@@ -11,14 +11,11 @@ import select
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import TypeVar
 
     from _typeshed import FileDescriptorLike
 
-    _Source = TypeVar("_Source", bound=FileDescriptorLike)
 
-
-def wait_readable(sources: Iterable[_Source], seconds: float | None) -> list[_Source]:
+def wait_readable[T: FileDescriptorLike](sources: Iterable[T], seconds: float | None) -> list[T]:
     """Return the *sources* that have data or are closed at the other end, in their order.
 
     Wait up to *seconds* for the first one, or without a limit if that is None.
@@ -31,7 +28,9 @@ def is_writable(target: FileDescriptorLike) -> bool:
     return bool(_wait([target], select.POLLOUT, 0))
 
 
-def _wait(sources: Iterable[_Source], events: int, seconds: float | None) -> list[_Source]:
+def _wait[T: FileDescriptorLike](
+    sources: Iterable[T], events: int, seconds: float | None
+) -> list[T]:
     by_descriptor = {_descriptor_of(source): source for source in sources}
     poller = select.poll()
     for descriptor in by_descriptor:

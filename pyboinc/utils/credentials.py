@@ -46,8 +46,7 @@ _INLINE_PEM_HEADER = rf"[A-Za-z-]{{1,30}}: (?>(?:(?!\\n|&#|-----BEGIN |{_LINE_OF
 _UP_TO_END_OF_PEM = r"(?>(?:(?!-----(?:BEGIN|END) )(?s:.))*)(?=-----END )"
 _REST_OF_TRUNCATED_PEM = r"""[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000}"""
 
-# No part of this pattern reads past the next BEGIN, which keeps the search linear.  It uses atomic
-# groups, (?>...), because early releases of Python 3.11 match a possessive group, (...)*+, wrongly.
+# No part of this pattern reads past the next BEGIN, which keeps the search linear.
 PRIVATE_KEY_PATTERN = (
     r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
     rf"(?:(?>(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER})*)"

@@ -47,7 +47,7 @@ class Channel:
             if descriptors:
                 data = data[socket.send_fds(self._socket, [data], descriptors) :]
             self._socket.sendall(data)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
 
     def wait(self, seconds: float) -> bool:

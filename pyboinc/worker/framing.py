@@ -88,7 +88,7 @@ class NonBlockingConnection:
             self._unsent = self._unsent[os.write(self.descriptor, self._unsent) :]
         except BlockingIOError:
             pass
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             self.is_closed = True
         when_writable = select.POLLOUT if self._unsent else 0
         self._poller.modify(self.descriptor, select.POLLIN | when_writable)

@@ -38,7 +38,7 @@ def variables_in_slave(job_directory: Path, archive: Path, script: str, *modules
         with TemporaryDirectory(ignore_cleanup_errors=True) as directory:
             _run_probe(job_directory, os.path.realpath(directory), [str(archive), script, *modules])
             return Path(directory, VARIABLE_RECORDS).read_bytes()
-    except (BackendError, OSError, subprocess.TimeoutExpired):
+    except BackendError, OSError, subprocess.TimeoutExpired:
         return b""
 
 

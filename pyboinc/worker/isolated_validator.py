@@ -202,7 +202,7 @@ class _Helper:
         try:
             channel.send(request)
             return _read_answer(channel.fileno(), MAX_VERDICT_SECONDS, is_needed)
-        except (NoAnswer, BackendError):
+        except NoAnswer, BackendError:
             self._channel = None
             self._stop()
             raise

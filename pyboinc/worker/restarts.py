@@ -57,7 +57,7 @@ class _StepCounter:
         """Return the path of *file* relative to the slot; an outside path stays absolute."""
         try:
             return os.path.realpath(file).removeprefix(f"{self._slot}/")
-        except (OSError, ValueError):  # a name that the slave can't use
+        except OSError, ValueError:  # a name that the slave can't use
             return ""
 
     def _may_hold_state(self, name: str) -> bool:

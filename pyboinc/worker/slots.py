@@ -222,5 +222,5 @@ def _read_untrusted(path: str, limit: int) -> bytes:
 
     try:
         return disk.read_bounded(path, limit)
-    except (OSError, PyboincError):  # a slave may have done anything to its slot
+    except OSError, PyboincError:  # a slave may have done anything to its slot
         return b""

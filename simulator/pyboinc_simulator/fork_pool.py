@@ -23,12 +23,10 @@ from functools import partial
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from multiprocessing.sharedctypes import Synchronized
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc import system
 from pyboinc.errors import BackendError, PyboincError
-
-T = TypeVar("T")
 
 _FORK_CONTEXT = multiprocessing.get_context("fork")  # the tasks can't be pickled
 
@@ -38,7 +36,7 @@ OnProgress = Callable[[Any], object]
 """The callback that a task receives, and may call with any value to report progress."""
 
 
-def run_in_forks(
+def run_in_forks[T](
     tasks: Sequence[Callable[[OnProgress], T]],
     processes: int,
     make_context: Callable[[], AbstractContextManager[object]] = nullcontext,
@@ -115,7 +113,7 @@ def _signals_delayed() -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
-def _run_tasks(
+def _run_tasks[T](
     tasks: Sequence[Callable[[OnProgress], T]],
     next_task: Synchronized[int],
     sender: Connection,
@@ -136,7 +134,7 @@ def _run_tasks(
         sender.send("done")
     except PyboincError as error:
         sender.send(("error", error))
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         pass  # the parent is exiting too, or already gone
     except Exception:  # noqa: BLE001  # any error is sent to the parent, which raises it
         task_error = BackendError(f"a run of the simulation failed:\n{traceback.format_exc()}")

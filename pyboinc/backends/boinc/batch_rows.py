@@ -18,7 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pyboinc.backends.boinc.database import Database, Row, as_text
 from pyboinc.jobs.project.states import (
@@ -53,8 +53,6 @@ _MAX_TRANSITIONS_PER_SECOND = 100
 """A third of what BOINC's transitioner can handle, so that other batches are not delayed."""
 
 _NAME_PATTERN = re.compile(r"pyb_([0-9]{1,12})_(0|[1-9][0-9]{0,11})(?:_([1-9][0-9]{0,8}))?")
-
-_Value = TypeVar("_Value")
 
 
 class BatchState(IntEnum):
@@ -127,7 +125,7 @@ class WorkunitRow(NamedTuple):
         return self.succeeded or self.error_mask != 0
 
 
-def split_into_pages(values: Sequence[_Value], size: int = 0) -> Iterator[Sequence[_Value]]:
+def split_into_pages[V](values: Sequence[V], size: int = 0) -> Iterator[Sequence[V]]:
     """Yield *values* in slices of *size*, or of ``PAGE_SIZE`` if that is 0."""
     size = size or PAGE_SIZE
     for start in range(0, len(values), size):

@@ -115,7 +115,7 @@ class Delivery:
             return False
         try:
             data = disk.read_bounded(self._project.upload_path(upload_name), _MAX_OUTPUT_BYTES)
-        except (FileNotFoundError, RejectedResult):
+        except FileNotFoundError, RejectedResult:
             return False
         name = self._directory.outcome(workunit.sequence, OUTPUT).file
         rejected = self._directory.paths.quarantine.glob(f"{name}*")

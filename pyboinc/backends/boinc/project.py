@@ -161,7 +161,7 @@ class Project:
         try:
             record = json.loads((self.pyboinc_folder / RECORD_FILE).read_bytes())
             return bool(record["uses_server_key"])
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return False
 
     def _required_value(self, config: Element, name: str) -> str:

@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NotRequired, TypedDict, TypeVar, cast
+from typing import Any, NotRequired, TypedDict, cast
 
 from pyboinc.backends.lab.api_client import (
     LabApiClient,
@@ -66,8 +66,6 @@ OWN_FUNCTION = "own"
 _MAX_REQUEST_BYTES = 32_000_000
 _MAX_REQUEST_CALLS = 1_000  # bounds the time for which a request occupies the lab
 _LONG_POLL_SECONDS = 20
-
-_T = TypeVar("_T")
 
 
 class _SessionExpired(BackendError):
@@ -153,7 +151,7 @@ class LabBackend(Backend):
     def begin_batch(self, token: str) -> str:
         return str(self._in_session(partial(self._ensure_session, token))["batch"])
 
-    def _in_session(self, action: Callable[[], _T]) -> _T:
+    def _in_session[T](self, action: Callable[[], T]) -> T:
         """Call *action* in a session; if that expires, begin another one and repeat the call."""
         has_expired = False
         while True:

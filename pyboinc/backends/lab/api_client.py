@@ -188,7 +188,7 @@ class LabApiClient:
         try:
             message = unpack(body)
             explanation = message.fields.get("message", f"HTTP status {status}")
-        except (ValueError, AttributeError):  # not from the lab, but perhaps from a proxy
+        except ValueError, AttributeError:  # not from the lab, but perhaps from a proxy
             message = None
             explanation = f"HTTP status {status}"
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:

@@ -48,7 +48,7 @@ def load_membership() -> JoinedLab:
             "you have not joined a lab yet: run the command `pyboinc join ...` that its "
             "administrator gives you"
         ) from None
-    except (RejectedResult, ValueError, KeyError, TypeError, AttributeError):
+    except RejectedResult, ValueError, KeyError, TypeError, AttributeError:
         raise ConfigurationError(
             f"{path} does not name a lab any more: run `pyboinc join ...` again"
         ) from None

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc.backends.lab import LabBackend
 from pyboinc.backends.lab.api_client import LabApiClient, LabPaused, LabUnreachable, Message
@@ -35,8 +35,6 @@ _HOSTS = replace(
     are_private=True,
     run_as_user=True,
 )
-
-_T = TypeVar("_T")
 
 
 @contextmanager
@@ -105,7 +103,7 @@ class SshBackend(LabBackend):
         self._link.lend_computers()
         return super()._count_at_hosts(query, greeting_field, since)
 
-    def _in_session(self, action: Callable[[], _T]) -> _T:
+    def _in_session[T](self, action: Callable[[], T]) -> T:
         with _rewording_errors():
             return super()._in_session(action)
 

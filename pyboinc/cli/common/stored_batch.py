@@ -16,7 +16,6 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
-from typing import TypeVar
 
 from pyboinc import config
 from pyboinc.backends.finding import find_backend
@@ -43,8 +42,6 @@ from pyboinc.master.reporting.next_command import (
 from pyboinc.master.resuming.uncalled import counts_of_called_jobs
 from pyboinc.utils.messages.formatting import shell_quote
 from pyboinc.utils.messages.log import say
-
-_Answer = TypeVar("_Answer")
 
 _say_once = cache(say)
 """Prints each distinct message once, however many queries or ``--watch`` rounds repeat it."""
@@ -103,7 +100,7 @@ class StoredBatch:
             return backend.reader() if isinstance(backend, SshBackend) else backend
         return backend
 
-    def ask_project(self, question: Callable[[Backend], _Answer]) -> _Answer | None:
+    def ask_project[T](self, question: Callable[[Backend], T]) -> T | None:
         """Return ``question(backend)``; None if the project has no jobs yet, or is unavailable."""
         if self.record.batch is None or self.is_project_away:
             return None

@@ -102,7 +102,7 @@ def check_cron(project: InspectedProject) -> Iterator[DoctorFinding]:
     try:
         run = subprocess.run(["crontab", "-l"], capture_output=True, text=True, timeout=10)
         lines = run.stdout.splitlines()
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         lines = []
     if any("start --cron" in line and not line.lstrip().startswith("#") for line in lines):
         yield DoctorFinding.ok("bin/start --cron is in your crontab")

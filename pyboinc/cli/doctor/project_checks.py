@@ -204,7 +204,7 @@ def _is_orphaned(batch_file: Path) -> bool:
         return parse_record(path, path.read_bytes()).batch not in (None, batch_file.name)
     except FileNotFoundError:
         return True
-    except (OSError, PyboincError):
+    except OSError, PyboincError:
         return False  # the directory is unreadable, so assume that it is in use
 
 
@@ -352,7 +352,7 @@ def _is_server_key_replaced(project: InspectedProject) -> bool:
     try:
         server_key = signing.public_key(signing.load(project.server_key_file))
         return server_key != signing.read_public_key(project.public_key_file)
-    except (OSError, PyboincError):
+    except OSError, PyboincError:
         return False  # when in doubt, don't advise deleting a key
 
 

@@ -141,7 +141,7 @@ def _check_keys(
     try:
         project_key = key_id(signing.read_public_key(key_file))
         boinc_key = project.read_code_sign_key()
-    except (OSError, RejectedArchive):
+    except OSError, RejectedArchive:
         return  # doctor_project.check_keys() reports it
     if not boinc_key:
         return  # doctor_project.check_keys() reports this too

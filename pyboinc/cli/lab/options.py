@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from pyboinc.cli.common.options import DIRECTORY, FILE, NEW_DIRECTORY, ParsedBy
 from pyboinc.config import readers
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def _parse_hours(text: str) -> tuple[int, int]:
@@ -84,7 +82,7 @@ _SERVER_OPTIONS = (
 )
 
 
-def server_options(function: Function) -> Function:
+def server_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Add the options of the lab's server to a command's *function*."""
     for option in reversed(_SERVER_OPTIONS):
         function = option(function)

@@ -306,8 +306,7 @@ class Session:
     def _poll_until_thread_ends(self) -> None:
         """Wait for the master's thread by polling, which is safe if Ctrl-C interrupts it.
 
-        An interrupted ``Event.wait`` can leave its lock held.  Before Python 3.13, an interrupted
-        ``join`` marks the thread as ended.
+        An interrupted ``Event.wait`` can leave its lock held.
         """
         self._inbox.stop_waiting()
         is_other_thread = self._thread not in (None, threading.current_thread())

@@ -232,7 +232,7 @@ class CopyServer:
         """Handle a message from ``ProgramCopy.adopt`` (a tuple) or from ``ProgramCopy.stop``."""
         try:
             command = self._control.recv()
-        except (EOFError, OSError):  # the program has died
+        except EOFError, OSError:  # the program has died
             command = signal.SIGKILL
         if not isinstance(command, tuple):  # from `stop`: a signal's number, or None
             self._workers.stop(command)

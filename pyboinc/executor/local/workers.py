@@ -268,7 +268,7 @@ class Workers:
     def _read_reply(self, worker: _WorkerProcess) -> None:
         try:
             job_exit: SlaveExit = worker.connection.recv()
-        except (EOFError, OSError):  # the process is ending
+        except EOFError, OSError:  # the process is ending
             worker.connection.close()
             worker.jobs_left = 0
             return

@@ -10,13 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass, field
 from operator import or_
-from typing import TypeVar
 
 from pyboinc.executor.remote.program.remote_function import RemoteCall
 from pyboinc.shipping.analysis.send_policy import RequestedBy
-
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True)
@@ -70,9 +66,9 @@ def _union(old: Set[str], new: Set[str]) -> Set[str]:
     return old if new <= old else frozenset(old | new)
 
 
-def _combine(
-    old: Mapping[_Key, _Value], new: Mapping[_Key, _Value], both: Callable[[_Value, _Value], _Value]
-) -> Mapping[_Key, _Value]:
+def _combine[K, V](
+    old: Mapping[K, V], new: Mapping[K, V], both: Callable[[V, V], V]
+) -> Mapping[K, V]:
     """Merge two mappings.  *both* combines the values of a key that is in each."""
     changed = {key: both(old[key], new[key]) if key in old else new[key] for key in new}
     return {**old, **changed} if changed else old

@@ -29,7 +29,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, PyboincError, SlaveError
@@ -39,8 +39,6 @@ from pyboinc.master.exits import has_shown_error
 from pyboinc.system.exit_code import replace_exit_code
 from pyboinc.utils.messages.formatting import printable
 from pyboinc.utils.messages.log import say
-
-_Error = TypeVar("_Error", bound=BaseException)
 
 REFUSALS = ConfigurationError, EncodeError, SlaveError
 
@@ -206,7 +204,7 @@ class Refusals:
         return self.unnoticed
 
 
-def copy_error(error: _Error) -> _Error:
+def copy_error[E: BaseException](error: E) -> E:
     """Copy a refusal that affects several calls, so that each call has its own traceback."""
     # An error's constructor may take other arguments than its `args`, which `copy` would pass.
     duplicate = type(error).__new__(type(error), *error.args)

@@ -67,7 +67,7 @@ def _read_lists(archive: Path | IO[bytes], names: set[str]) -> dict[str, bytes]:
             for name in names.intersection(members.namelist()):
                 with members.open(name) as member:
                     lists[name] = member.read(_MAX_LIST_BYTES)
-    except (FileNotFoundError, BadZipFile):
+    except FileNotFoundError, BadZipFile:
         return {}  # whoever uses the archive itself reports that
     return lists
 

@@ -11,7 +11,7 @@ from array import array
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import deepcopy
-from itertools import chain
+from itertools import batched, chain
 from typing import NamedTuple
 
 KINDS = ("out", "error")
@@ -60,10 +60,7 @@ class HandledLog:
         return self._numbers[1::_FIELD_COUNT].count(KINDS.index("error"))
 
     def _rows(self) -> Iterator[tuple[int, ...]]:
-        # Group the numbers in fours, like itertools.batched in Python 3.12.  Slicing the array
-        # would be slower.
-        numbers = iter(self._numbers)
-        return zip(*[numbers] * _FIELD_COUNT, strict=True)
+        return batched(self._numbers, _FIELD_COUNT, strict=True)
 
     def __len__(self) -> int:
         return len(self._numbers) // _FIELD_COUNT

@@ -60,7 +60,7 @@ def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
     try:
         record = disk.read_bounded(JobPaths(original).record, ownership.MAX_RECORD_BYTES)
         return bool(json.loads(record)["token"] == directory.run_record.token)
-    except (OSError, RejectedResult, ValueError, KeyError, TypeError):
+    except OSError, RejectedResult, ValueError, KeyError, TypeError:
         return False
 
 

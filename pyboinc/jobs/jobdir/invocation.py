@@ -32,7 +32,7 @@ def read_invocation(state_directory: Path) -> Invocation | None:
         return Invocation(tuple(map(str, stored["arguments"])), str(stored["directory"]))
     except FileNotFoundError:
         return Invocation()
-    except (RejectedResult, ValueError, KeyError, TypeError):
+    except RejectedResult, ValueError, KeyError, TypeError:
         return None
 
 

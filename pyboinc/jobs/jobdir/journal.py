@@ -170,7 +170,7 @@ class Journal(_State):
             try:
                 if reader.apply(line):
                     committed_bytes = position + len(line) + 1
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 raise self._damaged_error(position) from None
         reader.drop_forgotten()
         return committed_bytes

@@ -91,7 +91,7 @@ def is_open_file_at(descriptor: int, path: Path | str) -> bool:
     with wrap_os_errors("check", path):
         try:
             return os.path.samestat(os.fstat(descriptor), os.stat(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
 
 

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
 from pyboinc.jobs.jobdir.compact import as_ranges, jobs_in
@@ -18,12 +18,12 @@ from pyboinc.jobs.jobdir.compact import as_ranges, jobs_in
 FORMAT = 2  # the format version of a job directory's files; newer ones are refused
 _MAX_FORMAT_DIGITS = 9  # int() raises for the thousands of digits that a damaged file may have
 
-Digest: TypeAlias = str
+type Digest = str
 
-JobRanges: TypeAlias = list[list[int]]
+type JobRanges = list[list[int]]
 """Jobs as ``[first, count]`` pairs: ``[[0, 3], [7, 1]]`` are the jobs 0, 1, 2 and 7."""
 
-Origin: TypeAlias = dict[str, Any]
+type Origin = dict[str, Any]
 """What is known about the program that made an edition of the calls."""
 
 # The key in ``RunRecord.origins`` that a pool uses instead of an edition's number.
@@ -174,5 +174,5 @@ def parse_record(path: Path, text: bytes) -> RunRecord:
             stored.setdefault("mixed_archives", {}).update(dict.fromkeys(group, group))
         stored["backend"] = _BACKEND_NAMES.get(stored["backend"], stored["backend"])
         return RunRecord(**{field_names.get(key, key): value for key, value in stored.items()})
-    except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):
+    except json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError:
         raise _damaged(path) from None

@@ -22,7 +22,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from enum import Enum
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobs.project.administrator import cancel, create_workunit, expire
@@ -34,8 +34,8 @@ from pyboinc.utils.messages.formatting import exit_on_broken_pipe
 
 #: A JSON object from a history: the history itself, an event or a row.  Its fields are not
 #: validated in advance; a missing or wrong one raises an error when it is used.
-Record: TypeAlias = dict[str, Any]
-Rows: TypeAlias = tuple[Workunit, Results]
+type Record = dict[str, Any]
+type Rows = tuple[Workunit, Results]
 
 #: The time between steps.  It is short enough that no deadline passes unless the history says so,
 #: and a power of two, so that times add and subtract without rounding.

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from enum import IntEnum, IntFlag
 from math import inf
 from operator import attrgetter
-from typing import TypeAlias, TypeVar
 
 from pyboinc.errors import PyboincError
 
@@ -28,7 +27,7 @@ from pyboinc.errors import PyboincError
 NEVER = inf
 
 #: The content of a result's output file: its bytes, or a digest of them.
-Output: TypeAlias = Hashable
+type Output = Hashable
 
 
 class ServerState(IntEnum):
@@ -252,10 +251,7 @@ class Result:
         return _apply_changes(Result(*result_columns(self)), changes)
 
 
-_Row = TypeVar("_Row", Workunit, Result)
-
-
-def _apply_changes(row: _Row, changes: dict[str, object]) -> _Row:
+def _apply_changes[Row: (Workunit, Result)](row: Row, changes: dict[str, object]) -> Row:
     for column, value in changes.items():
         setattr(row, column, value)
     return row
@@ -266,7 +262,7 @@ workunit_columns = attrgetter(*Workunit.__slots__)
 result_columns = attrgetter(*Result.__slots__)
 
 #: The results of one workunit, in the order of their numbers.
-Results: TypeAlias = tuple[Result, ...]
+type Results = tuple[Result, ...]
 
 
 def find_index(workunit: Workunit, results: Sequence[Result], instance: int) -> int:

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import eq
-from typing import TypeAlias
 
 from pyboinc.jobs.project.states import (
     NEVER,
@@ -41,10 +40,10 @@ from pyboinc.jobs.project.states import (
 )
 
 #: Whether an output can be used at all.  If not, its result becomes a VALIDATE_ERROR.
-Valid: TypeAlias = Callable[[Output], bool]
+type Valid = Callable[[Output], bool]
 
 #: Whether two usable outputs agree.
-Same: TypeAlias = Callable[[Output, Output], bool]
+type Same = Callable[[Output, Output], bool]
 
 
 def present(output: Output) -> bool:

@@ -106,7 +106,7 @@ class Begin(BatchRequest, frozen=True):
             return
         try:
             parse_rule(self.compare)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise ValueError("`compare` is not a rule for comparing outputs") from None
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any, Generic, TypeVar
+from typing import IO, Any
 
 from aiohttp import web
 
@@ -50,8 +50,6 @@ _MAX_JSON_OBJECTS = 1_000_000
 
 Once parsed, each of them takes about twenty times as much memory as its JSON text.
 """
-
-_F = TypeVar("_F")
 
 
 class UploadedData:
@@ -108,11 +106,11 @@ class UploadedData:
 
 
 @dataclass(frozen=True)
-class MasterMessage(Generic[_F]):
+class MasterMessage[F]:
     """A validated request.  *token* names its batch; it is empty if there is no batch."""
 
     token: str
-    fields: _F
+    fields: F
     data: UploadedData
 
 

@@ -122,7 +122,7 @@ class PackagePlan:
             return cls(**json.loads(path.read_bytes()))
         except FileNotFoundError:
             return cls()
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise DirectoryDamaged(f"{path} is damaged; restore it from a backup") from None
 
 

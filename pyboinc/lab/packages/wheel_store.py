@@ -30,7 +30,7 @@ from hashlib import md5, sha256
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -47,7 +47,6 @@ from pyboinc.utils.messages.log import log
 WHEELS = "wheels"
 SCRATCH_PREFIX = "fetch-"
 
-_T = TypeVar("_T")
 
 _CLAUSE_PATTERN = re.compile("(==|!=|~=|<=|>=|<|>)[A-Za-z0-9][A-Za-z0-9.*+!_-]*")
 # The reasons why there is no wheel are phrases that a package's name completes.
@@ -228,7 +227,7 @@ class WheelStore:
                 return wheel
         return None
 
-    def _run_once(self, cache_file: Path, fetch: Callable[[], Awaitable[_T]]) -> Awaitable[_T]:
+    def _run_once[T](self, cache_file: Path, fetch: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         if cache_file not in self._fetches:
             self._fetches[cache_file] = task = asyncio.ensure_future(fetch())
             task.add_done_callback(lambda _: self._fetches.pop(cache_file))

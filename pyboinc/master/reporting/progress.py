@@ -228,7 +228,7 @@ class Display:
         """Swallow any error from writing to the stream, and turn the display off after it."""
         try:
             yield
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._quiet = True
             self._shows_progress = False
             with suppress(OSError, ValueError):

@@ -40,7 +40,7 @@ class TerminalBar:
             self._live.start()
             # rich hides the cursor, and a killed master would leave it hidden.
             self._console.show_cursor(True)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self.close()  # restores sys.stdout, even if closing fails too
             raise
 

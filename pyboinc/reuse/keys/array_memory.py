@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import sha256
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from pyboinc.config.table import physical_memory
 
@@ -21,8 +21,6 @@ _CHUNK_BYTES = 1 << 18
 
 _MIN_REMEMBERED_BYTES = 1 << 14
 """A smaller array is hashed as quickly as it is looked up."""
-
-_T = TypeVar("_T")
 
 
 def hash_of_array(array: Any) -> bytes:
@@ -64,7 +62,7 @@ def chunks_of_array(array: Any) -> Iterator[memoryview]:
             yield from chunks_of_array(array[start : start + rows])
 
 
-class ArrayMap(Generic[_T]):
+class ArrayMap[T]:
     """Maps arrays to values, without keeping the arrays alive.
 
     Equal views of the same memory are one key, because an object such as a data frame may create
@@ -72,13 +70,13 @@ class ArrayMap(Generic[_T]):
     """
 
     def __init__(self) -> None:
-        self._entries: dict[object, tuple[weakref.ref[Any], _T]] = {}
+        self._entries: dict[object, tuple[weakref.ref[Any], T]] = {}
 
-    def get(self, array: Any) -> _T | None:
+    def get(self, array: Any) -> T | None:
         entry = self._entries.get(_identity_of(array))
         return entry[1] if entry else None
 
-    def set(self, array: Any, value: _T) -> None:
+    def set(self, array: Any, value: T) -> None:
         identity = _identity_of(array)
         reference = weakref.ref(_owner_of(array), lambda _: self._entries.pop(identity, None))
         self._entries[identity] = reference, value

@@ -116,7 +116,7 @@ def _records(
     for directory in sorted(directories, key=is_likely, reverse=True):
         try:
             content = (directory / "RECORD").read_bytes()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         yield directory, content
 

@@ -82,7 +82,7 @@ def _walk(paths: Iterable[str]) -> Iterator[tuple[str, os.stat_result]]:
         path = pending.popleft()
         try:
             status = os.stat(path)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         if stat.S_ISREG(status.st_mode):
             yield path, status

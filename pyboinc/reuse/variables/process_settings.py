@@ -52,7 +52,7 @@ def settings_as_variables() -> dict[str, Variable]:
     for name, setting in _SETTINGS.items():
         try:
             value = setting.get(sys.modules[setting.module])
-        except (KeyError, OSError):  # not imported, or the working directory is gone
+        except KeyError, OSError:  # not imported, or the working directory is gone
             value = UNSET
         variables[name] = Variable(value, partial(_apply, setting))
     return variables

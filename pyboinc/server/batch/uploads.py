@@ -177,7 +177,7 @@ def _stream_file(consume: Callable[[bytes], None], path: str, max_size: int) -> 
     try:
         for chunk in disk.read_chunks(path, max_size):
             consume(chunk)
-    except (FileNotFoundError, RejectedResult):
+    except FileNotFoundError, RejectedResult:
         return False
     return True
 

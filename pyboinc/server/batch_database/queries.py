@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
-from typing import TypeVar
 
 from pyboinc.jobs.backend_api import Attempt, Backend, WaitReason
 from pyboinc.jobs.backend_api.attempt_rows import AttemptRow
@@ -32,8 +31,6 @@ from pyboinc.server.batch_database.records import (
 from pyboinc.server.batch_database.running_progress import SentInstance
 from pyboinc.server.batch_database.store import Store
 
-_T = TypeVar("_T")
-
 
 class DatabaseBackend(Backend):
     """The queries of :class:`~pyboinc.backends.Backend`, for the batch in *directory*.
@@ -52,7 +49,7 @@ class DatabaseBackend(Backend):
         paths = self._directory.paths
         return open_to_read(paths.server.database, paths.lock, paths.server.shared_server_lock)
 
-    def _query(self, query: Callable[[Store, int], _T], default: _T) -> _T:
+    def _query[T](self, query: Callable[[Store, int], T], default: T) -> T:
         """Return ``query(store, batch_id)``, or *default* if there is no database yet."""
         if not self._paths.database.exists():
             return default

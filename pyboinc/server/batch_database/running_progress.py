@@ -138,7 +138,7 @@ def read_progress(slot: str | None) -> InstanceProgress | None:
         return None
     try:
         return parse_progress(disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_BYTES))
-    except (OSError, RejectedResult):
+    except OSError, RejectedResult:
         return None
 
 

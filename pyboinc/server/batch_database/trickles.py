@@ -57,7 +57,7 @@ def read_from_slot(slot: str, instance: int) -> Trickle | None:
     try:
         time = os.stat(path).st_mtime
         content = disk.read_bounded(path, _MAX_FILE_SIZE)
-    except (OSError, RejectedResult):  # a slave may do anything to its slot
+    except OSError, RejectedResult:  # a slave may do anything to its slot
         return None
     return parse(instance, time, content.decode("utf-8", "replace"))
 

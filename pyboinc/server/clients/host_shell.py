@@ -145,7 +145,6 @@ class HostShell:
 
     async def _read_answer(self, seconds: float | None = _ANSWER_SECONDS) -> list[str]:
         try:
-            # Python 3.11's wait_for() loses a cancellation that arrives together with the answer.
             async with asyncio.timeout(seconds):
                 status, *fields = await self._read_fields()
         except TimeoutError:

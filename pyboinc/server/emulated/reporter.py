@@ -23,7 +23,6 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
 
 from pyboinc.config.faults import FaultKind, FaultPlan
 from pyboinc.config.faults.garbage import make_garbage
@@ -42,7 +41,7 @@ from pyboinc.utils.filesystem import disk
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance
 
-Event: TypeAlias = Callable[[], None]
+type Event = Callable[[], None]
 
 _OUTAGE_SECONDS = 0.5
 
@@ -187,7 +186,7 @@ class Reporter:
         request = started.request
         try:
             output = disk.read_bounded(f"{request.slot}/out", request.max_output)
-        except (FileNotFoundError, RejectedResult):
+        except FileNotFoundError, RejectedResult:
             output = b""
         seed = self._faults.seed
         sequence = sequence_of(started.job_id)

@@ -39,7 +39,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from pyboinc.errors import PyboincError
 from pyboinc.jobs.backend_api import Counts
@@ -62,8 +62,6 @@ from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.log import log, say, start_log
 from pyboinc.worker import isolated_validator
 from pyboinc.worker.channel import Channel, channel_to_parent
-
-_Options = TypeVar("_Options", bound=ServerOptions)
 
 _COMMIT_PAUSE_SECONDS = 0.1
 """The minimum pause between commits; one commit can take as long as several short jobs."""
@@ -391,8 +389,8 @@ def _remove_leftovers(paths: JobPaths) -> None:
             (paths.server.root / name).write_bytes(b"")
 
 
-def run_server(
-    server_class: Callable[[_Options, Channel], EmulatorServer], options: _Options
+def run_server[T: ServerOptions](
+    server_class: Callable[[T, Channel], EmulatorServer], options: T
 ) -> int:
     """Run a server for the master on standard input; return the process's exit status."""
     try:
@@ -427,7 +425,7 @@ def run_server(
 def _serve(server: EmulatorServer) -> None:
     try:
         server.serve()
-    except (PyboincError, OSError):
+    except PyboincError, OSError:
         server.check_not_moved()  # if the directory was moved, that is the cause of any error
         raise
     log.info("pauses" if server.is_pausing else "ends: its master has gone")

@@ -182,7 +182,7 @@ class Scheduler:
             if seal is None or is_being_uploaded or not self._incoming.reserve(name, len(data)):
                 return
             self._incoming.write(name, 0, data)
-        except (ValueError, OSError):
+        except ValueError, OSError:
             return
         digest = md5(data, usedforsecurity=False).hexdigest()
         self._record_end(host, sealed_task(result.name, seal, {name: digest}))
@@ -388,7 +388,7 @@ def _has_failed(task: FinishedTask) -> bool:
 def _read_seal(path: str) -> Seal | None:
     try:
         return Seal.at_end_of(disk.read_bounded(path, MAX_SEALED_BYTES))
-    except (FileNotFoundError, RejectedResult):
+    except FileNotFoundError, RejectedResult:
         return None
 
 

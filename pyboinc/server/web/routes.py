@@ -12,7 +12,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -20,8 +20,6 @@ from pyboinc.errors import RejectedRequest
 from pyboinc.server.web.connections import Handler
 from pyboinc.server.web.schemas import Schema
 from pyboinc.server.web.transfers import too_large
-
-_T = TypeVar("_T")
 
 _PLACEHOLDER_PATTERN = re.compile(r"\{([a-z_]+)")
 
@@ -39,14 +37,14 @@ class Audience(Enum):
 
 
 @dataclass(frozen=True)
-class Route(Generic[_T]):
+class Route[T]:
     """A URL path with its HTTP *methods*.  The *handler* gets what the *schema* has validated."""
 
     methods: tuple[str, ...]
     path: str
-    handler: Callable[[web.Request, _T], Awaitable[web.StreamResponse]]
+    handler: Callable[[web.Request, T], Awaitable[web.StreamResponse]]
     audience: Audience
-    schema: Schema[_T]
+    schema: Schema[T]
 
     def __post_init__(self) -> None:
         declared = self.schema.url_fields.__struct_fields__

@@ -19,7 +19,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -33,9 +33,6 @@ from pyboinc.utils.messages.formatting import printable_line
 MAX_FORM_BYTES = 1000
 
 _MAX_PROBLEM_LENGTH = 400
-
-_T = TypeVar("_T")
-_S = TypeVar("_S", bound=Struct)
 
 
 def matching(pattern: str, max_length: int) -> Meta:
@@ -62,7 +59,7 @@ class Login(Fields, frozen=True):
     key: Annotated[str, Meta(max_length=MAX_FORM_BYTES)] = ""
 
 
-def validate(values: object, fields: type[_T]) -> _T:
+def validate[T](values: object, fields: type[T]) -> T:
     """Convert *values* to *fields*, or raise :class:`RejectedRequest` with the field's name."""
     try:
         return msgspec.convert(values, fields)
@@ -77,7 +74,7 @@ def validate(values: object, fields: type[_T]) -> _T:
     raise RejectedRequest(printable_line(problem))
 
 
-def validate_url(request: web.Request, fields: type[_S]) -> _S:
+def validate_url[S: Struct](request: web.Request, fields: type[S]) -> S:
     """Return the *fields* in the query of *request* and in the placeholders of its path.
 
     A *placeholder* is a variable part of a route's path, as in ``download/{name}``.  Those that
@@ -102,8 +99,8 @@ def _by_name(pairs: Iterable[tuple[str, str]], fields: type[Struct]) -> dict[str
     return values
 
 
-class Schema(ABC, Generic[_T]):
-    """Reads a request, and gives its validated contents to the handler as a ``_T``."""
+class Schema[T](ABC):
+    """Reads a request, and gives its validated contents to the handler as a ``T``."""
 
     max_body: int | None = 0
     """The size limit of the body in bytes; None if the schema neither reads nor limits it."""
@@ -112,7 +109,7 @@ class Schema(ABC, Generic[_T]):
     """The fields of the URL, which must include each placeholder in the route's path."""
 
     @abstractmethod
-    def read(self, request: web.Request) -> AbstractAsyncContextManager[_T]:
+    def read(self, request: web.Request) -> AbstractAsyncContextManager[T]:
         """Provide *request*'s contents to ``async with``, or raise :class:`RejectedRequest`."""
 
     def refusal(self, request: web.Request, error: RejectedRequest) -> web.Response:
@@ -120,35 +117,35 @@ class Schema(ABC, Generic[_T]):
         return web.Response(text=f"invalid request: {error}\n", status=400)
 
 
-class Url(Schema[_S]):
+class Url[S: Struct](Schema[S]):
     """A request without a body, whose *fields* are in its URL."""
 
-    def __init__(self, fields: type[_S]) -> None:
+    def __init__(self, fields: type[S]) -> None:
         self.url_fields = self._fields = fields
 
     @asynccontextmanager
-    async def read(self, request: web.Request) -> AsyncIterator[_S]:
+    async def read(self, request: web.Request) -> AsyncIterator[S]:
         yield validate_url(request, self._fields)
 
 
-class Form(Schema[_S]):
+class Form[S: Struct](Schema[S]):
     """An HTML form with these *fields*, which a browser or a command posts."""
 
     max_body = MAX_FORM_BYTES
 
-    def __init__(self, fields: type[_S], transfers: Transfers) -> None:
+    def __init__(self, fields: type[S], transfers: Transfers) -> None:
         self.body_fields = fields
         self._transfers = transfers
 
     @asynccontextmanager
-    async def read(self, request: web.Request) -> AsyncIterator[_S]:
+    async def read(self, request: web.Request) -> AsyncIterator[S]:
         validate_url(request, self.url_fields)
         async with self._transfers.read_body(request) as body:
             pairs = parse_qsl(body.decode(errors="replace"), keep_blank_values=True)
         yield validate(_by_name(pairs, self.body_fields), self.body_fields)
 
 
-class PassThrough(Schema[_S]):
+class PassThrough[S: Struct](Schema[S]):
     """A schema that validates only the placeholders in the path, which *fields* declares.
 
     The handler ignores the rest of the request, or passes it on to a route that validates it.
@@ -156,10 +153,10 @@ class PassThrough(Schema[_S]):
 
     max_body = None
 
-    def __init__(self, fields: type[_S]) -> None:
+    def __init__(self, fields: type[S]) -> None:
         self.url_fields = self._fields = fields
 
     @asynccontextmanager
-    async def read(self, request: web.Request) -> AsyncIterator[_S]:
+    async def read(self, request: web.Request) -> AsyncIterator[S]:
         placeholders: dict[str, Any] = dict(request.match_info)
         yield validate(placeholders, self._fields)

@@ -177,7 +177,7 @@ def source_digest(name: str, data: bytes) -> str:
     if name.endswith(".py"):
         try:
             return tree_digest(ast.parse(data), b"__doc__" in data)
-        except (SyntaxError, ValueError, RecursionError, MemoryError):
+        except SyntaxError, ValueError, RecursionError, MemoryError:
             pass  # not valid in this version of Python, so fall back to the bytes
     return bytes_digest(sha256(data).hexdigest())
 

@@ -175,7 +175,7 @@ class ModuleSearch:
         if directory not in self._listings:
             try:
                 names = frozenset(os.listdir(directory))
-            except (FileNotFoundError, NotADirectoryError, PermissionError):
+            except FileNotFoundError, NotADirectoryError, PermissionError:
                 names = frozenset()
             except OSError as error:  # the directory may have a module that we can't see
                 raise unreadable_file_error(directory, error) from error

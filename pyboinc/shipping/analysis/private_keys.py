@@ -90,7 +90,7 @@ def _is_der_private_key(data: bytes) -> bool:
             load_der_private_key(_first_der_value(data), None, unsafe_skip_rsa_key_validation=True)
     except ValueError:
         return False
-    except (TypeError, UnsupportedAlgorithm):
+    except TypeError, UnsupportedAlgorithm:
         pass  # it needs a passphrase, or is of a kind that the library cannot use
     return True
 

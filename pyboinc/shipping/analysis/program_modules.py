@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterator, Set
 from itertools import accumulate
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.shipping.analysis.imports import Import, imports_in, names_in_all
@@ -49,7 +49,7 @@ class Module(NamedTuple):
     belongs_to_master: bool
 
 
-_Steps: TypeAlias = Iterator["_Steps"]
+type _Steps = Iterator["_Steps"]
 """A generator that yields another generator wherever it would make a recursive call."""
 
 

@@ -73,7 +73,7 @@ def _compile_to_pyc(path: str, source: bytes) -> bytes | None:
         try:
             code = compile(source, path, "exec", dont_inherit=True, optimize=0)
             data = _marshal_reproducibly(code, marker=sha256(source).digest())
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             return None
     header = importlib.util.MAGIC_NUMBER + _UNCHECKED_PYC_FLAGS + importlib.util.source_hash(source)
     return header + data

@@ -62,5 +62,5 @@ def _read_record(path: Path) -> InstalledCondaPackage | None:
         return InstalledCondaPackage(
             record["name"], record["version"], is_from_conda_forge, programs
         )
-    except (OSError, ValueError, KeyError, TypeError):  # its programs count as installed by hand
+    except OSError, ValueError, KeyError, TypeError:  # its programs count as installed by hand
         return None

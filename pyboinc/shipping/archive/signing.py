@@ -97,7 +97,7 @@ def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
         except TypeError:  # this is how the library reports a missing or superfluous passphrase
             problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
             raise ConfigurationError(f"the private key {path} {problem}") from None
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             continue
         if not isinstance(key, RSAPrivateKey):
             raise ConfigurationError(f"{path} is not an RSA key; pyboinc keygen makes one")

@@ -237,7 +237,7 @@ def _problem_with_rule(name: str, function: object) -> str | None:
         return f"{name} would do nothing when it is called: it is async or has a yield"
     try:
         signature = signature_of(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None  # some functions implemented in C have no signature
     try:
         signature.bind(*[None] * len(parameters))

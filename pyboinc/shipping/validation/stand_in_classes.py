@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc.codec.agreement import bitwise, close_to
 from pyboinc.codec.equality import StandIn, key_of
@@ -22,8 +22,6 @@ from pyboinc.errors import RejectedResult
 from pyboinc.shipping.validation.output_rules import OutputValidator, UserRules
 from pyboinc.shipping.validation.user_classes import UserClasses
 from pyboinc.slave import portable_paths
-
-_T = TypeVar("_T")
 
 
 def compare_without_classes(rule: str, max_output: int, first: bytes, second: bytes) -> bool | None:
@@ -52,7 +50,7 @@ class _StandInClasses(UserClasses):
         super().__init__(Path("/"))
         self.registry = _StandInRegistry({})
 
-    def call_with_registry(self, action: Callable[[Registry], _T]) -> _T:
+    def call_with_registry[T](self, action: Callable[[Registry], T]) -> T:
         try:
             return action(self.registry)
         except RejectedResult as error:

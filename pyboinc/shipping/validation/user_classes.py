@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.load_context import NotInstalled
@@ -19,8 +19,6 @@ from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.shipping.analysis.job_files import TYPES_FILE
 from pyboinc.shipping.validation.slave_modules import SlaveModules
 from pyboinc.slave import portable_paths
-
-_T = TypeVar("_T")
 
 
 class UserClasses:
@@ -79,7 +77,7 @@ class UserClasses:
         """Return whether *a* and *b* encode equal values of identical types."""
         return self.call_with_registry(lambda registry: codec.same_value(a, b, registry, budget))
 
-    def call_with_registry(self, action: Callable[[codec.Registry], _T]) -> _T:
+    def call_with_registry[T](self, action: Callable[[codec.Registry], T]) -> T:
         """Call *action* with a registry of the allowed classes, and return its result.
 
         If it fails because a class is unknown, import the module that defines the class and retry.

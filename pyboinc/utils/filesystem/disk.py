@@ -459,7 +459,7 @@ def size_of(path: Path) -> int:
         if not path.is_dir() or path.is_symlink():
             return path.lstat().st_size
         return sum(map(size_of, path.iterdir()))
-    except (FileNotFoundError, PermissionError):  # another process may be working there
+    except FileNotFoundError, PermissionError:  # another process may be working there
         return 0
 
 

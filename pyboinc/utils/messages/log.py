@@ -50,7 +50,7 @@ def _print(text: str) -> None:
     except RuntimeError:
         # A reentrant call: Ctrl-C arrived during another print, which still holds stderr's buffer.
         os.write(sys.stderr.fileno(), f"{text}\n".encode())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         silence_stderr()
 
 
@@ -64,7 +64,7 @@ def silence_stderr() -> None:
         descriptor = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
         os.dup2(descriptor, sys.stderr.fileno())
         os.close(descriptor)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # the program closed stderr, or replaced it with an object that has no descriptor
 
 

@@ -74,12 +74,12 @@ class ReadRecorder:
                 self._record_use(path)
                 if path in self._databases:
                     os.unlink(self._entry_path(path, self._open_suffix))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # not a valid file name, or the disk is full
         for kind, path in [*self._lookups]:
             try:
                 self._write_lookup(kind, path)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # not a valid file name, or the disk is full
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
@@ -91,7 +91,7 @@ class ReadRecorder:
                     self._on_data_event(event)
                 if event.target and self._is_data(event.target):
                     self._write_entry(event.target, WRITTEN_SUFFIX)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # the job's own operation will report any error
 
     def _on_data_event(self, event: file_events.FileEvent) -> None:

@@ -61,7 +61,7 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return None  # not in the format that its first bytes suggest, or encrypted
     try:
         return list(lines_of_value(json.loads(text)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return expand_containers(text.splitlines())
 
 
@@ -151,7 +151,7 @@ def _parse_literal(text: str) -> Any:
     for parse in (json.loads, ast.literal_eval):
         try:
             return parse(_NUMPY_NUMBER_PATTERN.sub(r"\1", text))
-        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+        except ValueError, SyntaxError, TypeError, RecursionError, MemoryError:
             continue
     return None
 

@@ -9,11 +9,8 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from typing import TypeVar
 
 from pyboinc_simulator.answers.lines import MASK
-
-_T = TypeVar("_T")
 
 _NUMBER = r"[^\W_]*\d[^\W_]*"
 """Matches a word with a digit, which may be a part of a time or a random ID."""
@@ -37,7 +34,7 @@ class GeneratedNames:
         }
         self._counts_by_labels = Counter(map(self._with_labels, generated))
 
-    def renamed(self, files: Mapping[str, _T]) -> dict[str, _T]:
+    def renamed[T](self, files: Mapping[str, T]) -> dict[str, T]:
         """Return *files* with patterns for generated names, without those of killed masters."""
         renamed = {}
         seen = Counter[str]()

@@ -37,7 +37,7 @@ def read_hdf5(data: bytes) -> Hdf5Content | None:
 
         with h5py.File(BytesIO(data), "r") as file:
             return _content_of(file, h5py)
-    except (ImportError, OSError, KeyError, TypeError, ValueError, RuntimeError):
+    except ImportError, OSError, KeyError, TypeError, ValueError, RuntimeError:
         return None
 
 

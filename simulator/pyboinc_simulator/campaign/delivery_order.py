@@ -7,12 +7,9 @@ the next ones whenever the master waits.
 from __future__ import annotations
 
 import heapq
-from typing import Generic, TypeVar
 
 from pyboinc.config.faults.draws import uniform
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
-
-T = TypeVar("T")
 
 _WAITING_PER_DELIVERED = 100
 """Each delivery contains one outcome for this many that are waiting, and at least one.
@@ -21,7 +18,7 @@ Deliveries are slow, so large batches get several outcomes at once, in an approx
 """
 
 
-class DeliveryOrder(Generic[T]):
+class DeliveryOrder[T]:
     """Holds outcomes back, and releases them in the order of a *scenario*."""
 
     def __init__(self, scenario: Scenario) -> None:

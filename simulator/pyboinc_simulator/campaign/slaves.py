@@ -593,7 +593,7 @@ class Slaves:
     def _keep_output(self, request: RunRequest) -> str | None:
         try:
             data = disk.read_bounded(f"{request.slot}/out", self.max_output)
-        except (FileNotFoundError, RejectedResult):
+        except FileNotFoundError, RejectedResult:
             return None
         return self._store(data)
 
@@ -626,5 +626,5 @@ def _fraction_done(slot: str) -> float:
     """Return what the job in *slot* has last reported of its progress; 0 if nothing."""
     try:
         return float(Path(slot, FRACTION_DONE).read_text().split()[0])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0.0

@@ -118,7 +118,7 @@ def _try_wrong_outputs(
             )
             if has_quorum or not all(extremes):
                 yield Event(Kind.NAN, job, name=name), is_accepted(has_quorum, name, not_a_number)
-    except (EncodeError, RejectedResult):
+    except EncodeError, RejectedResult:
         return  # a pool's results may have classes that only the program knows
 
 

@@ -111,7 +111,7 @@ class JobRepairer:
             mkdir(path, *arguments, **keywords)
 
     def _trace(self, frame: FrameType, event: str, _: object) -> Any:
-        """Wait for the main loop.  Before Python 3.13, only a trace function can set locals."""
+        """Wait for the main loop."""
         if not frame.f_code.co_filename.endswith(f"/{self._loop_file}"):
             return None
         if event == "line" and frame.f_lineno == self._loop_line and self._observer.is_users(frame):

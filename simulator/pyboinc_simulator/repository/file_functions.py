@@ -93,7 +93,7 @@ class FileFunctions:
         for module, alias in _ALIASES_OF_OPEN.items():
             if module in sys.modules:
                 self._set(sys.modules[module], alias, builtins.open)
-        globber = getattr(glob, "_StringGlobber", None)  # pathlib's, from Python 3.13 on
+        globber = getattr(glob, "_StringGlobber", None)  # pathlib's
         for name in ("lstat", "scandir"):
             if getattr(globber, name, None) is getattr(os, name).__wrapped__:
                 self._set(globber, name, staticmethod(getattr(os, name)))

@@ -115,12 +115,11 @@ def _measured_files(coverage: Any, program: Path) -> list[str]:
 
 @contextmanager
 def _monitoring_paused() -> Iterator[None]:
-    """Keep coverage.py from noticing new code by ``sys.monitoring`` (Python 3.12+)."""
-    monitoring: Any = getattr(sys, "monitoring", None)
-    tools = range(_MONITORING_TOOLS if monitoring else 0)
+    """Keep coverage.py from noticing new code by ``sys.monitoring``."""
+    monitoring = sys.monitoring
     events = {
         tool: monitoring.get_events(tool)
-        for tool in tools
+        for tool in range(_MONITORING_TOOLS)
         if monitoring.get_tool(tool) == "coverage.py"
     }
     for tool in events:

@@ -116,7 +116,7 @@ class Deadlines:
         self.is_watching = True
         environment.process(self._expire_overdue(environment))
 
-    def _expire_overdue(self, environment: simpy.Environment) -> Generator[simpy.Event, None, None]:
+    def _expire_overdue(self, environment: simpy.Environment) -> Generator[simpy.Event]:
         while self.awaited:
             for task in list(self.awaited):
                 while task in self.awaited and task.deadline > environment.now:

@@ -141,7 +141,7 @@ class OtherProjects:
             return now + TIME_SLICE_SECONDS
         return min((task.yields_at for task in self._running), default=inf)
 
-    def _account_credit(self) -> Generator[simpy.Event, None, None]:
+    def _account_credit(self) -> Generator[simpy.Event]:
         """A SimPy process that updates the REC once per time slice, while it matters."""
         computer = self._computer
         weight = 1 - 0.5 ** (TIME_SLICE_SECONDS / _REC_HALF_LIFE_SECONDS)

@@ -98,7 +98,7 @@ class SimulatedServer:
         self._outage_count += 1
         self.clock.environment.process(self._end_outage(seconds))
 
-    def _end_outage(self, seconds: float) -> Generator[simpy.Event, None, None]:
+    def _end_outage(self, seconds: float) -> Generator[simpy.Event]:
         yield self.clock.environment.timeout(seconds)
         self._outage_count -= 1
 

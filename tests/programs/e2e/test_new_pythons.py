@@ -1,7 +1,7 @@
-"""Tests programs that use what Python has gained since 3.11.
+"""Tests programs that use the features of recent Pythons.
 
-Each test is marked with the Python that it needs, and older ones deselect it.  They are in one
-file, so that the tox environments of the newer Pythons need not collect all tests to find them.
+A test is marked if it needs Python 3.15, and 3.14 deselects it.  They are in one file, so that the
+tox environment of the newest Python need not collect all tests to find them.
 """
 
 from __future__ import annotations
@@ -39,7 +39,6 @@ def variables_of(program: str) -> dict[str, Any]:
 # -- deferred annotations
 
 
-@pytest.mark.python(3, 14)
 @pytest.mark.parametrize("annotation", ["Undefined", "int.undefined", "int['x']"])
 @pytest.mark.parametrize(
     ("read", "expected"),
@@ -61,7 +60,6 @@ def test_parameters_are_read_although_an_annotation_cannot_be_evaluated(
 # -- bytecode
 
 
-@pytest.mark.python(3, 14)
 @pytest.mark.parametrize(
     "source",
     [
@@ -84,7 +82,6 @@ def test_module_with_slices_is_precompiled_to_the_same_code(source: str | Path) 
 # -- functools.Placeholder
 
 
-@pytest.mark.python(3, 14)
 def test_placeholder_is_decoded_as_itself() -> None:
     data = codec.encode([functools.Placeholder])
     assert codec.decode(data, codec.Registry({}))[0] is functools.Placeholder
@@ -171,7 +168,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.python(3, 14)
 def test_hosts_compute_calls_with_annotations_placeholders_and_lazy_imports(tmp_path: Path) -> None:
     program = SERVED_PROGRAM.format(lazy="lazy" if sys.version_info >= (3, 15) else "if True:")
     model = "rate = 1\ndef scaled(x): return rate * x\ndef shifted(x): return -x\n"

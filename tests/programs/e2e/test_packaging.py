@@ -32,7 +32,7 @@ def test_plain_install_covers_imports_of_every_command() -> None:
     imported = {
         statement.name.split(".")[0] for module in modules() for statement in module.imports
     }
-    standard = sys.stdlib_module_names | {"annotationlib"}  # which is new in Python 3.14
+    standard = sys.stdlib_module_names
     third_party = imported - standard - {PACKAGE.name, SIMULATOR.name} - OPTIONAL
     distribution_by_module = {
         path.parts[0].removesuffix(".py"): name

@@ -1,12 +1,13 @@
 """Runs CPython's own tests for executors against ``pyboinc.Executor``.
 
-The tests are imported from Python's package ``test``.  Many installations omit that package, and
-before Python 3.12 it had another layout.  In those cases this file has no tests, and the first
-lines of pytest's output say so.
+The tests are imported from Python's package ``test``.  Many installations omit them, so the
+Makefile offers those of one of pyenv's Pythons.  Without either, this file has no tests, and the
+first lines of pytest's output say so.
 """
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,9 @@ import pytest
 import pyboinc
 
 try:
+    import test
+
+    test.__path__ += filter(None, [os.environ.get("PYBOINC_TEST_CPYTHON")])
     from test.test_concurrent_futures import executor, test_as_completed, test_shutdown, test_wait
     from test.test_concurrent_futures.util import BaseTestCase, ExecutorMixin
 except ImportError:

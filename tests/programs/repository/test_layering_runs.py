@@ -103,7 +103,7 @@ def test_third_party_imports_are_restricted_and_lazy() -> None:
         owners = [package for package in THIRD_PARTY if is_inside(module.name, package)]
         package = max(owners, key=len, default="")
         top = imported.name.split(".")[0]
-        is_standard = top in sys.stdlib_module_names or top == "annotationlib"  # of Python 3.14
+        is_standard = top in sys.stdlib_module_names
         if top in OWN_PACKAGES or is_standard:
             continue
         if top not in THIRD_PARTY.get(package, set()):

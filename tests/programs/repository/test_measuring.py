@@ -5,10 +5,7 @@ import os
 import subprocess
 import sys
 
-import pytest
 from source import SUPPORT
-
-pytestmark = pytest.mark.python(3, 14)
 
 PROGRAM = """
 import os, threading

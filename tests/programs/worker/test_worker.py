@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -316,7 +315,6 @@ pyboinc_return_output(found)
 def test_slave_loads_no_master_modules(computer: Computer) -> None:
     names = computer.answer("import sys\npyboinc_return_output(sorted(sys.modules))")
     assert not {"json", "difflib", "subprocess", "typing", "re"} & set(names)
-    assert "threading" not in names or sys.version_info >= (3, 13)  # there ctypes imports it
     assert not {"pyboinc.backends", "pyboinc.jobs.backend_api"} & set(names)
     program = "import pyboinc.backends\npyboinc_return_output(pyboinc.backends.__name__)"
     assert computer.answer(program) == "pyboinc.backends"

@@ -201,7 +201,7 @@ class CreateWork:
             os.close(descriptor)
             if os.stat(f"{path}.md5").st_mtime < os.stat(path).st_mtime:
                 raise ValueError(file)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             try:
                 data = Path(path).read_bytes()
             except OSError:

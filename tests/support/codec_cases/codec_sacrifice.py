@@ -45,13 +45,13 @@ import unittest.mock  # noqa: F401
 import urllib.request  # noqa: F401
 import warnings
 import webbrowser  # noqa: F401
-import zoneinfo  # noqa: F401
 from pathlib import Path
 
 import codec_techniques
 import codec_traps
 import codec_types
 import numpy as np
+import zoneinfo  # noqa: F401
 
 MAX_EXTRA_BYTES = 300 * 2**20  # in addition to the memory that the process already uses
 MAX_CPU_SECONDS = 0.3

@@ -104,7 +104,7 @@ class Frozen:
     y: float
 
 
-if sys.version_info >= (3, 10):  # noqa: UP036 - this module also runs on Python 3.8
+if sys.version_info >= (3, 10):
 
     @dataclass(frozen=True, slots=True)
     class DataSlots:
@@ -176,7 +176,7 @@ class IntFlags(enum.IntFlag):
     W = 2
 
 
-class Word(str, enum.Enum):  # noqa: UP042 - Python 3.8 has no StrEnum
+class Word(str, enum.Enum):
     """An enum whose members are strings."""
 
     YES = "yes"
@@ -221,7 +221,7 @@ def with_attributes(obj, **attributes):
 def plain_values():
     """Return sample values of the built-in and standard library types, by name."""
     shared = ["shared"]
-    utc = datetime.timezone.utc  # noqa: UP017 - Python 3.8 has no UTC
+    utc = datetime.timezone.utc
     east = datetime.timezone(datetime.timedelta(hours=5, minutes=30), "IST")
     return {
         "none": None,
@@ -318,7 +318,7 @@ def class_values():
         "set of frozen": {Frozen(1, 2.0), Frozen(1, -2.0)},
         "nested": Plain({"a": [Data(1, [Plain((Frozen(1, 1.0),))])]}),
     }
-    if sys.version_info >= (3, 10):  # noqa: UP036 - this module also runs on Python 3.8
+    if sys.version_info >= (3, 10):
         values["data slots"] = DataSlots(1, "y")
         values["open slots"] = OpenSlots(1, [2])
         values["more slots"] = [MoreSlots(1, 2.5, 3), {MoreSlots(1, 2.5, 3): 1}]

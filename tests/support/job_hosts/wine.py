@@ -23,6 +23,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from runs.distributions import once
+from source import ROOT
 
 from job_hosts import pythons
 from job_hosts.clients import Client
@@ -36,16 +37,15 @@ from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 from pyboinc.slave.boinc_api import without_reports
 
 COMPILER = "x86_64-w64-mingw32-gcc"
+UCRT = ROOT / ".tox/.conda/ucrt/ucrtbase.dll"
+"""Microsoft's C runtime, from ``make test-all``.  Wine 8's lacks functions that NumPy calls."""
 MISSING = [name for name in ("wine", COMPILER) if shutil.which(name) is None]
-if sys.version_info >= (3, 13):
-    MISSING.append("Python 3.12 or older, for which there is a numpy that works in Wine 8")
+MISSING += [] if UCRT.exists() else ["ucrt"]
 needs_wine = pytest.mark.skipif(bool(MISSING), reason=f"not installed: {', '.join(MISSING)}")
 
 HERE = Path(__file__).parents[1] / "windows"
 LIBRARY = f"python{sys.version_info.major}{sys.version_info.minor}.dll"
 PANDA3D = "panda3d==1.10.16"
-NUMPY = "numpy==2.0.2"
-"""The newest version of numpy that works in Wine 8."""
 
 
 def runtime(workdir: Path) -> Iterator[tuple[str, bytes]]:
@@ -96,7 +96,10 @@ class Wine:
     @property
     def environment(self) -> dict[str, str]:
         """The environment in which ``wine`` uses this prefix, without display or debug output."""
-        system = {"WINEPREFIX": str(self.workdir / "system"), "WINEDLLOVERRIDES": "mscoree,mshtml="}
+        system = {
+            "WINEPREFIX": str(self.workdir / "system"),
+            "WINEDLLOVERRIDES": "mscoree,mshtml=;ucrtbase=native",
+        }
         return {**os.environ, **system, "WINEDEBUG": "-all", "DISPLAY": ""}
 
     @property
@@ -142,7 +145,7 @@ def _make(workdir: Path) -> None:
     libraries.mkdir(parents=True)
     (workdir / "system" / ".update-timestamp").write_text("disable")
     for path in Path("/usr/lib").glob("*/wine/x86_64-windows/*"):
-        (libraries / path.name).symlink_to(path)
+        (libraries / path.name).symlink_to(UCRT if path.name == UCRT.name else path)
     key = signing.generate()
     signing.save(key, workdir / "key.pem")
     setup = Wine(workdir, key)
@@ -150,7 +153,7 @@ def _make(workdir: Path) -> None:
     with tempfile.TemporaryDirectory(dir=workdir) as scratch:
         pythons.put(Path(scratch, "mirror"), versions.WINDOWS, dict(runtime(Path(scratch))))
         setup.app_version().write_bytes(build(Path(scratch), public_key))
-        setup.app_version("numpy").write_bytes(build(Path(scratch), public_key, NUMPY))
+        setup.app_version("numpy").write_bytes(build(Path(scratch), public_key, "numpy"))
     _install(workdir / "python", setup.app_version("numpy"))
 
 

@@ -178,8 +178,6 @@ def program(command: Sequence[str]) -> Callable[[], object]:
         return lambda: runpy._run_module_as_main(command[2])  # type: ignore[attr-defined]
     path = os.path.join(os.getcwd(), command[1])
     main.__dict__.update(__file__=path, __cached__=None, __builtins__=builtins)
-    if sys.version_info < (3, 14):
-        main.__annotations__ = {}
     main.__loader__ = SourceFileLoader("__main__", path)
 
     def run() -> None:
@@ -261,12 +259,7 @@ def _flush() -> bool:
         except OSError as error:
             if stream is sys.stdout:
                 why = "".join(traceback.format_exception_only(error))
-                where = f"in: {stream!r}"
-                if sys.version_info >= (3, 13):
-                    where = "on flushing sys.stdout:"
-                if sys.version_info >= (3, 14):
-                    where = "while flushing sys.stdout:"
-                sys.stderr.write(f"Exception ignored {where}\n{why}")
+                sys.stderr.write(f"Exception ignored while flushing sys.stdout:\n{why}")
             return False
     return True
 

@@ -69,7 +69,4 @@ def unpack(commit: str, name: str, workdir: Path) -> Path:
 def _extract(commit: str, name: str, directory: Path) -> None:
     (packed,) = (DATA / commit).glob(f"{name}.tar.*")
     with tarfile.open(packed) as archive:
-        # The archive is trusted, so filter nothing.  Python 3.11.2 lacks extractall's filter
-        # argument.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(directory)
+        archive.extractall(directory, filter="fully_trusted")

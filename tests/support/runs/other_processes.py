@@ -56,7 +56,7 @@ def state_of(pid: int) -> str:
         return b"".join(_ps("-o", "state=", "-p", str(pid))).strip()[:1].decode()
     try:
         return _stat_fields(pid)[0].decode()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return ""
 
 
@@ -93,7 +93,7 @@ def _read_from_proc(read: Callable[[int], bytes]) -> dict[int, bytes]:
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         try:
             answers[pid] = read(pid)
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             continue  # the process has ended, or belongs to another user
         except OSError as error:
             if error.errno != errno.ENAMETOOLONG:

@@ -228,7 +228,7 @@ def _run_computer(
         try:
             computer.ask_lab()
             computer.work()
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             # The lab was killed, and the test will restart it.
             continue
         except BaseException as problem:  # noqa: BLE001  # the test reports it at the end

@@ -164,7 +164,7 @@ def address_of(workdir: Workdir, process: Process) -> Address:
                 return Address(
                     f"http://{endpoint['host']}:{endpoint['port']}/{url_prefix}/", tuple(keys)
                 )
-        except (OSError, ValueError, IndexError, sqlite3.Error):
+        except OSError, ValueError, IndexError, sqlite3.Error:
             pass
         assert wait_briefly(process), "the master ended before it served"
 
@@ -264,7 +264,7 @@ class Crowd:
                 self.problems.append(f"{problem} {problem.read()!r}")
                 os.kill(self.process.pid, signal.SIGKILL)
                 return
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 # The server was killed, and the master will restart it.
                 continue
             except Exception as problem:  # noqa: BLE001  # the test reports it at the end

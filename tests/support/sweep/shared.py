@@ -10,14 +10,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TypeVar
 
 from sweep import Part
 
-Task = TypeVar("Task")
 
-
-def share(tasks: Sequence[Task], do: Callable[[Task, Part], None]) -> Part:
+def share[Task](tasks: Sequence[Task], do: Callable[[Task, Part], None]) -> Part:
     """Do every task, each in one of as many processes as there are processors; return the sum."""
     number = len(os.sched_getaffinity(0))
     with tempfile.TemporaryDirectory() as directory:
@@ -31,7 +28,7 @@ def share(tasks: Sequence[Task], do: Callable[[Task, Part], None]) -> Part:
     return total
 
 
-def _fork(tasks: Sequence[Task], do: Callable[[Task, Part], None], result: Path) -> int:
+def _fork[Task](tasks: Sequence[Task], do: Callable[[Task, Part], None], result: Path) -> int:
     helper = os.fork()
     if helper:
         return helper

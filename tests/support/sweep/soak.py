@@ -164,7 +164,7 @@ def children(process: int) -> list[int]:
     """The children of a process; none if it has ended."""
     try:
         text = Path(f"/proc/{process}/task/{process}/children").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return []
     return [int(word) for word in text.split()]
 
@@ -186,7 +186,7 @@ def look(process: int) -> Look | None:
         try:
             descriptors = len(os.listdir(f"/proc/{process}/fd"))
             status = Path(f"/proc/{process}/status").read_text()
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             return None  # what has ended is root's to look at
         # Not VmRSS: a fork maps the pages of Python's own code again, as it first runs them.
         sizes = [line.split()[1] for line in status.splitlines() if line.startswith("RssAnon:")]

@@ -1,4 +1,4 @@
-"""Branch coverage of every process that the tests start, on Python 3.14 or newer.
+"""Branch coverage of every process that the tests start.
 
 ``coverage run pytest`` is all that is needed.  ``tests/conftest.py`` then enters
 :func:`subprocesses`, and coverage.py resolves, stores and reports the branches as usual.
@@ -128,7 +128,7 @@ def shared_map() -> Iterator[EventMap]:
 def subprocesses() -> Iterator[None]:
     """Measure each Python that starts in this environment, if coverage.py measures this one."""
     receiver = coverage.Coverage.current()
-    if receiver is None or sys.version_info < (3, 14):
+    if receiver is None:
         yield
         return
     with shared_map() as events:

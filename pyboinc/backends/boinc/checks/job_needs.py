@@ -137,7 +137,7 @@ class JobNeeds:
             return
         try:
             process = run_validator_python(project, "-c", "import pyboinc.codec.output_files")
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return  # its Python may be private to the project's owner, or on another computer
         if process.returncode:
             raise ConfigurationError(

@@ -146,7 +146,7 @@ def try_loading_rules(project: Project, job_directory: Path) -> Problem | None:
     try:
         module = "pyboinc.backends.boinc.setup.validate"
         process = run_validator_python(project, "-m", module, "--check", str(job_directory))
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     message = (process.stdout or process.stderr).strip()
     if process.returncode == 0 or not message:

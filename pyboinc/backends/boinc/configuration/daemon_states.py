@@ -47,7 +47,7 @@ def find_pid(root: Path, daemon: ConfiguredDaemon) -> int | None:
     """Return the process ID of *daemon*, or None if it is not running on this computer."""
     try:
         pid = int((pid_directory(root) / daemon.pid_file).read_text().split()[0])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     return pid if is_running(pid, daemon) else None
 

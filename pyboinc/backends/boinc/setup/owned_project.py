@@ -88,7 +88,7 @@ def load_record(directory: Path) -> SetupRecord | None:
         return None
     except ConfigurationError:
         raise  # it is also a ValueError, which the next clause would catch
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise ConfigurationError(
             f"{path} is damaged; remove it, and `pyboinc setup` starts a new record (its earlier "
             "additions to config.xml and project.xml can then only be removed by hand)"

@@ -65,7 +65,7 @@ def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
 def read_registration_if_possible(login: DatabaseLogin, app: str) -> AppRegistration | None:
     try:
         return read_registration(login, app)
-    except (BackendError, ConfigurationError):
+    except BackendError, ConfigurationError:
         return None
 
 

@@ -157,7 +157,7 @@ def _check_rules_load(directory: Path) -> int:
     """Print an error message if the rules or the classes in a job directory can't be loaded."""
     try:
         modules = _read_record(directory).modules
-    except (OSError, PyboincError):
+    except OSError, PyboincError:
         modules = ["app_types"]  # no master has run in this directory yet
     try:
         load = partial(OutputValidator.load, directory, modules, MAX_OUTPUT_BYTES)

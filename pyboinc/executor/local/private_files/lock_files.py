@@ -70,7 +70,7 @@ class _PathLocks:
         """Lock *path*, or return False if another process holds its lock."""
         try:
             self._set_lock(path, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return True
 

@@ -138,7 +138,7 @@ class SharingHook:
                 self._handlers[event](*arguments)
         except LockIsHeld:
             raise
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             pass  # an unusable path, such as a TCP address, is left to the operation itself
 
     def is_private(self, paths: overlays.LayerPaths) -> bool:

@@ -231,5 +231,5 @@ def _imports_of_function(function: FunctionType) -> Iterator[Import]:
 def _imports_of_source(source: str | bytes, package: str) -> list[Import]:
     try:
         return list(imports_in(ast.parse(source), package))
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return []

@@ -431,7 +431,7 @@ def _labelled_variables(variables: Mapping[VariableName, Any]) -> dict[str, Any]
 def _positional_parameters(function: Any) -> list[str]:
     try:
         parameters = signature_of(function).parameters.values()
-    except (TypeError, ValueError):  # a callable object, or a built-in function
+    except TypeError, ValueError:  # a callable object, or a built-in function
         return []
     last_positional_kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
     return [parameter.name for parameter in parameters if parameter.kind <= last_positional_kind]

@@ -115,7 +115,7 @@ class _RecordDispatcher:
             else:
                 remaining.addFilter(log_filter)
         verdict: object = remaining.filter(record)
-        if isinstance(verdict, logging.LogRecord):  # since Python 3.12, a filter may replace it
+        if isinstance(verdict, logging.LogRecord):  # a filter may replace it
             return verdict
         return record if verdict else None
 

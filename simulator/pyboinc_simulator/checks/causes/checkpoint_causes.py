@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from itertools import takewhile
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
@@ -39,8 +39,6 @@ from pyboinc_simulator.probes.probe import (
     SlaveStep,
     StateLoss,
 )
-
-_T = TypeVar("_T")
 
 _MAX_NAMES_SHOWN = 3
 _MAX_SUSPECTS = 12
@@ -461,7 +459,7 @@ def _after(checkpoint: int) -> Interruption:
     return Interruption(SlaveStep.CHECKPOINT, checkpoint, is_after=True)
 
 
-def _necessary(suspects: list[_T], helps: Callable[[list[_T]], bool]) -> list[_T]:
+def _necessary[T](suspects: list[T], helps: Callable[[list[T]], bool]) -> list[T]:
     """Return the *suspects* that a repair needs; none if repairing all of them does not help."""
     if not 0 < len(suspects) <= _MAX_SUSPECTS or not helps(suspects):
         return []

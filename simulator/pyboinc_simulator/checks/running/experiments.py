@@ -24,7 +24,6 @@ import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from pyboinc.errors import PyboincError
 from pyboinc.utils.introspection.user_code import is_users_file
@@ -53,7 +52,6 @@ TOLERANCE_HINT = (
 
 NEEDS_ANSWER = "needs the program's answer, which --sample does not compute"
 
-_T = TypeVar("_T")
 
 _MAX_EXTRA_SECONDS = 5.0
 """An optional experiment that needs more CPU time runs only if the user has set a time budget."""
@@ -212,7 +210,9 @@ class Experiments:
                 self.campaign.slaves.exit_of(jobs[number])
         return sample
 
-    def extras(self, items: Iterable[_T], result: CheckResult, work_seconds: float) -> Iterator[_T]:
+    def extras[T](
+        self, items: Iterable[T], result: CheckResult, work_seconds: float
+    ) -> Iterator[T]:
         """Yield *items*, one for each optional experiment, or tell *result* why they are left out.
 
         Each takes about *work_seconds* of CPU time, which does not grow on a busy computer.

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from itertools import chain
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MAX_EVENTS = 4
 """Shrinking gives up if more events than this are needed, since the result would explain little."""
@@ -14,7 +11,7 @@ MAX_EVENTS = 4
 _FEW_EVENTS = 2 * MAX_EVENTS
 
 
-def shrink(events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | None:
+def shrink[T](events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | None:
     """Return a short subsequence of *events* for which *fails* is true; None if many are needed.
 
     *fails* must be true for all *events* together.  The last event of the shortest failing prefix
@@ -44,7 +41,7 @@ def shrink(events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | N
     return needed
 
 
-def narrow_down(
+def narrow_down[T](
     events: Sequence[T], kind_of: Callable[[T], Hashable], fails: Callable[[list[T]], bool]
 ) -> list[T]:
     """Return a part of *events* for which *fails* is true, as it must be for all of them.

@@ -289,7 +289,7 @@ def test_oversized_request_is_cut_off(served: tuple[Workdir, Address]) -> None:
             for _ in range(11):
                 sock.sendall(chunk)
             answer = sock.recv(100)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             answer = b"HTTP/1.1 413 "
     assert answer.startswith(b"HTTP/1.1 413")
     assert address.get("")[0] == 200
