@@ -25,6 +25,8 @@ from typing import Any
 
 from pyboinc.slave.calls.observers.unsent_packages import UnsentPackages
 
+IS_HOOK_MODULE = True  # see `process_hooks.walk_stack`
+
 
 class _MissingModule(ModuleType):
     """Stands in for a missing module, and for any attribute of it."""
