@@ -42,7 +42,7 @@ from pyboinc_simulator.campaign.masters.master_report import FileUse
 from pyboinc_simulator.campaign.masters.simulated_master import MasterStart
 from pyboinc_simulator.campaign.restarted_answer import comparable_answer
 from pyboinc_simulator.campaign.run_files import KeptFiles, Leftover, RunFiles
-from pyboinc_simulator.campaign.scenario import TIME_KINDS, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import PROBE_KINDS, TIME_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import SimulatedProject
 from pyboinc_simulator.campaign.simulated_run import MasterExit, ObservedCall, SimulatedRun
@@ -300,6 +300,7 @@ class Campaign:
             run = self._summarise(project, exits, answer, time.monotonic() - began)
             has_other_seeds = bool(first_entropy or (kills and changes_entropy))
             run = replace(run, leftovers=leftovers, has_other_seeds=has_other_seeds)
+            run = replace(run, has_probes=bool(scenario and scenario.find(*PROBE_KINDS)))
             if self._baseline is not None:
                 answer = comparable_answer(run, scenario or Scenario(), self._baseline, self.slaves)
             return replace(run, answer=answer)

@@ -84,6 +84,7 @@ class SimulatedRun:
     * ``trace`` is a log with one line per event.
     * ``leftovers`` says what killed masters had done to each file or directory, by its name.
     * ``has_other_seeds`` is true if a master had other entropy and another hash seed than usual.
+    * ``has_probes`` is true if the scenario has disturbed a job, or given it another host.
     """
 
     master_exits: tuple[MasterExit, ...]
@@ -103,6 +104,7 @@ class SimulatedRun:
     trace: tuple[str, ...] = ()
     leftovers: Mapping[str, Leftover] = field(default_factory=dict)
     has_other_seeds: bool = False
+    has_probes: bool = False
 
     @property
     def last_exit(self) -> MasterExit:

@@ -33,7 +33,7 @@ from pyboinc_simulator.checks.running.experiments import (
 )
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.varying_outputs import only_reports_times
-from pyboinc_simulator.probes.probe import Probe, Trait
+from pyboinc_simulator.probes.probe import Probe
 
 _TITLE = "the answer on volunteers is not the one that you get locally"
 _LOCAL_DIFFERS = "the local answer differs from that on volunteers"
@@ -64,16 +64,12 @@ def compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fin
 
 def _runs_with_other_durations(experiments: Experiments) -> list[SimulatedRun]:
     """Return a run that reveals the calls' durations in the answer, if nothing else varies."""
-    jobs = JobExperiments(experiments)
     try:
         if not (_calls_vary(experiments) and _only_times_vary(experiments)):
             return []
     except NotObserved:  # the jobs are too long to be repeated, so the difference stands
         return []
-    fast = Event(Kind.HOST, 0, name=Trait.FAST_CLOCK)
-    alike = Event(Kind.ALIKE, 0, min(len(jobs.calls), _MAX_JOBS_SEARCHED))
-    run = experiments.attempt(Scenario.of(fast, alike)).run
-    return [] if run is None else [run]
+    return experiments.runs_with_other_durations()
 
 
 def _overlooked_difference(experiments: Experiments, local: SimulatedRun) -> str:

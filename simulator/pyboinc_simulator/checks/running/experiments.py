@@ -44,6 +44,7 @@ from pyboinc_simulator.checks.running.budget import (
 from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.probes.launcher import InternalError
 from pyboinc_simulator.probes.observer import describe_error
+from pyboinc_simulator.probes.probe import Trait
 
 TOLERANCE_HINT = (
     "the numbers differ only a little; if that is acceptable, set `tolerance` under [simulate] in "
@@ -404,12 +405,34 @@ class Experiments:
             comparison = self.compare(self.baseline.answer, run.answer, repeats)
             if not (comparison.change and may_repeat and self._repeat_baseline()):
                 break
+        if comparison.change.alters_answer and self._has_recomputed_calls(run):
+            repeats += [repeat.answer for repeat in self.runs_with_other_durations()]
+            comparison = self.compare(self.baseline.answer, run.answer, repeats)
         self.not_compared |= comparison.not_compared
         self.masked |= dict.fromkeys(comparison.masked)
         self.masked_files |= comparison.masked_files
         for name, doubt in comparison.undecided.items():
             self.mark_incomplete(f"{name} {doubt}")
         return ComparedRun(run, comparison)
+
+    def _has_recomputed_calls(self, run: SimulatedRun) -> bool:
+        """Whether a pool has put its calls into other jobs, whose durations no repeat has varied.
+
+        The checks that use probes have controls of their own.
+        """
+        if not run.uses_executor or run.has_probes:
+            return False
+        known = {call.job for call in self.baseline.calls}
+        return any(call.job not in known for call in run.calls)
+
+    def runs_with_other_durations(self) -> list[SimulatedRun]:
+        """Return a run whose jobs all have a fast clock, unless that breaks the program."""
+        fast = Event(Kind.HOST, 0, name=Trait.FAST_CLOCK)
+        alike = Event(Kind.ALIKE, 0, len(self.baseline.calls))
+        with suppress(NoEnd):
+            if self.has_baseline_exit_code(run := self.run(Scenario.of(fast, alike))):
+                return [run]
+        return []
 
     def changes_answer(self, run: SimulatedRun) -> bool:
         """Whether *run* has another answer.  Unlike :meth:`judge`, this makes only one repeat."""

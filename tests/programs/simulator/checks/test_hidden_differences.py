@@ -168,6 +168,51 @@ def test_duration_in_a_result_does_not_hide_another_local_answer(tmp_path: Path)
     assert check["status"] == "error"
 
 
+TIMES_CALLS_THAT_REQUEST_FILES = """\
+import time
+from pathlib import Path
+from pyboinc import ProcessPoolExecutor
+def work(number):
+    began = time.perf_counter()
+    value = int(Path("data", f"{number}.txt").read_text())
+    return f"value {value} seconds {time.perf_counter() - began}"
+if __name__ == "__main__":
+    with ProcessPoolExecutor() as pool:
+        futures = [pool.submit(work, number // 2) for number in range(6)]
+    for number, future in enumerate(futures):
+        Path(f"{number}.out").write_text(future.result())
+"""
+
+
+def test_durations_of_calls_in_other_jobs_do_not_count_as_a_changed_answer(tmp_path: Path) -> None:
+    """Which files a job gets, and so whether it is computed anew, depends on earlier requests."""
+    files = {f"data/{number}.txt": str(number) for number in range(3)}
+    files["app_master.py"] = TIMES_CALLS_THAT_REQUEST_FILES
+    checks = run_checks(tmp_path, files, "order", "master-restart")
+    assert {check["status"] for check in checks.values()} == {"ok"}
+
+
+SWALLOWS_A_MISSING_ALARM = """\
+import signal
+from pyboinc import Pool
+def work(number):
+    try:
+        signal.alarm(0)
+    except Exception:
+        return 0
+    return number
+if __name__ == "__main__":
+    with Pool(1) as pool:
+        print(pool.map(work, range(1, 4)))
+"""
+
+
+def test_pool_that_swallows_what_windows_lacks_does_not_pass(tmp_path: Path) -> None:
+    files = {"app_master.py": SWALLOWS_A_MISSING_ALARM}
+    report = simulate(write_program(tmp_path, files), "--select=portability")
+    assert report["findings"][0]["cause"] == "it uses signal.alarm, which Windows lacks"
+
+
 @pytest.mark.parametrize(("start", "status"), [(b"", "error"), (b"\x89HDF", "incomplete")])
 def test_ignored_failure_that_changes_a_binary_file_does_not_pass(
     tmp_path: Path, start: bytes, status: str
@@ -406,7 +451,7 @@ def test_accepted_dependence_on_the_order_covers_the_local_run(tmp_path: Path) -
     accept = "order: values change places with the order of the results"
     files = {"app_master.py": SLOW_FIRST_CALL, "pyboinc.toml": f'simulate.accept = ["{accept}"]'}
     checks = run_checks(tmp_path, files, "baseline", "order")
-    assert [check["status"] for check in checks.values()] == ["ok", "ok"]
+    assert {check["status"] for check in checks.values()} == {"ok"}
     assert "see the check order" in " ".join(checks["baseline"]["not_checked"])
 
 
