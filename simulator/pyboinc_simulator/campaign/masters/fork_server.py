@@ -33,6 +33,7 @@ from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
 from pyboinc.file_events import is_within
 from pyboinc.reuse.keys.package_versions import hash_of_package, is_installed_package
+from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.slave.cores import THREAD_COUNT_VARIABLES
 from pyboinc.system.process_table import count_threads
 from pyboinc.utils.introspection.user_code import is_shared_folder, is_users_file
@@ -166,6 +167,7 @@ def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
 def main(modules: Sequence[str]) -> None:
     """Run the fork server and, in each forked child, the program."""
     requests = channel_to_parent()
+    PROGRAM_FILES.forget()  # or the requests would count as input that the program has read
     gc.disable()
     if system.CAN_FORK:
         _preload_if_harmless(modules, requests)

@@ -192,6 +192,27 @@ def test_durations_of_calls_in_other_jobs_do_not_count_as_a_changed_answer(tmp_p
     assert {check["status"] for check in checks.values()} == {"ok"}
 
 
+MOVES_ITS_INPUTS = """\
+from pathlib import Path
+from pyboinc import pyboinc_call, pyboinc_master
+def make_calls():
+    for path in sorted(Path("inbox").iterdir()):
+        pyboinc_call("app_slave.py", int(path.name))
+def handle(output, job):
+    results.append(output)
+    Path("inbox", str(job.input)).unlink(missing_ok=True)
+results = []
+pyboinc_master(make_calls, handle)
+print(sum(results))
+"""
+
+
+def test_restarted_master_skips_make_calls_as_a_real_one_does(tmp_path: Path) -> None:
+    files = make_program() | {f"inbox/{number}": "" for number in range(1, 5)}
+    files["app_master.py"] = MOVES_ITS_INPUTS
+    assert run_check(tmp_path, files, "master-restart")["status"] == "ok"
+
+
 SWALLOWS_A_MISSING_ALARM = """\
 import signal
 from pyboinc import Pool

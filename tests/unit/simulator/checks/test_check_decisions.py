@@ -13,7 +13,6 @@ from pyboinc_simulator.checks import (
     determinism,
     for_pytest,
     limits,
-    local_comparison,
     order,
     shared_host,
     timing,
@@ -256,12 +255,14 @@ def test_bug_in_reverse_order_ends_the_check_of_the_order(monkeypatch):
     assert (result.exercised, result.findings) == (["results in reverse order"], [finding])
 
 
-def test_run_with_other_durations_that_does_not_end_is_left_out(monkeypatch):
-    monkeypatch.setattr(local_comparison, "JobExperiments", lambda _: SimpleNamespace(calls=[0]))
-    monkeypatch.setattr(local_comparison, "_calls_vary", bool)
-    monkeypatch.setattr(local_comparison, "_only_times_vary", bool)
-    experiments = SimpleNamespace(attempt=lambda scenario: SimpleNamespace(run=None))
-    assert local_comparison._runs_with_other_durations(experiments) == []
+def test_run_with_other_durations_that_does_not_end_is_left_out():
+    def run(scenario):
+        raise NoEnd("endless")
+
+    experiments = SimpleNamespace(
+        baseline=SimpleNamespace(calls=[0]), run=run, has_baseline_exit_code=bool
+    )
+    assert Experiments.runs_with_other_durations(experiments) == []
 
 
 def test_rules_are_said_to_be_unchecked_if_no_output_can_be_made_wrong(monkeypatch):
