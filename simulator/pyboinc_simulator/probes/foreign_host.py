@@ -358,6 +358,21 @@ def _fix_random_numbers(observer: Observer) -> None:
     vars(random)["_urandom"] = os.urandom = system_bytes
 
 
+def _fix_process_id(observer: Observer) -> None:
+    """Give the user's code an ID that no process has.
+
+    It ends with the year of the fast clock, so that ``TIMESTAMP_PATTERN`` finds it in an output,
+    but not in a number that was computed from it.
+    """
+    fixed = 5_002_029 if Trait.OTHER_YEAR in observer.order.traits else 5_002_001
+
+    def getpid(real: Callable[[], int]) -> int:
+        is_fixed = observer.is_called_by_user() and observer.meets(Trait.FIXED_PID, "")
+        return fixed if is_fixed else real()
+
+    process_hooks.wrap(os, "getpid", getpid)
+
+
 INSTALLERS: dict[str, Callable[[Observer], None]] = {
     Trait.ENCODING: _use_other_encoding,
     Trait.WINDOWS: windows.install,
@@ -368,6 +383,7 @@ INSTALLERS: dict[str, Callable[[Observer], None]] = {
     Trait.TIME_ZONE: _move_time_zone,
     Trait.FILE_ORDER: _reverse_listings,
     Trait.FIXED_RANDOM: _fix_random_numbers,
+    Trait.FIXED_PID: _fix_process_id,
     seed_lines.SEEDS: seed_lines.install,
 }
 """The function that imitates each trait.

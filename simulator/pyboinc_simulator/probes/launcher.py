@@ -103,8 +103,8 @@ class ProbeResult:
 
 def may_fork(probe: Probe, earlier: Sequence[ProbeResult]) -> bool:
     """Whether *probe* can skip the import of packages, given the *earlier* probes of its job."""
-    # Only the user's code sees a fake clock, but a package can meet any other trait on import.
-    if not CLOCK_TRAITS.issuperset(probe.traits) or probe.other_job is not None:
+    # Only the user's code sees a fake clock or ID, but a package can meet other traits on import.
+    if {*probe.traits} - {*CLOCK_TRAITS, Trait.FIXED_PID} or probe.other_job is not None:
         return False
     return bool(earlier) and not any(
         result.observed(step) for result in earlier for step in _STEPS_THAT_NEED_OWN_IMPORT

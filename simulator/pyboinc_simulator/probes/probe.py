@@ -35,6 +35,7 @@ class Trait(StrEnum):
     # clock, on which hours pass within seconds (``clocks.py``).
     ALL_FILES = "all of your files"
     FIXED_RANDOM = "fixed random numbers"
+    FIXED_PID = "a fixed process ID"
     FAST_CLOCK = "a fast clock"
     FASTER_CLOCK = "a faster clock"
     OTHER_YEAR = "a fast clock in another year"

@@ -426,11 +426,11 @@ class Experiments:
         return any(call.job not in known for call in run.calls)
 
     def runs_with_other_durations(self) -> list[SimulatedRun]:
-        """Return a run whose jobs all have a fast clock, unless that breaks the program."""
-        fast = Event(Kind.HOST, 0, name=Trait.FAST_CLOCK)
+        """Return a run with other durations and process IDs, unless that breaks the program."""
+        host = (Event(Kind.HOST, 0, name=trait) for trait in (Trait.FAST_CLOCK, Trait.FIXED_PID))
         alike = Event(Kind.ALIKE, 0, len(self.baseline.calls))
         with suppress(NoEnd):
-            if self.has_baseline_exit_code(run := self.run(Scenario.of(fast, alike))):
+            if self.has_baseline_exit_code(run := self.run(Scenario.of(*host, alike))):
                 return [run]
         return []
 

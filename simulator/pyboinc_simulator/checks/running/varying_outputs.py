@@ -384,18 +384,19 @@ def effect_of_randomness(
 
 
 def only_reports_times(jobs: JobExperiments, job: int) -> bool:
-    """Whether the only parts of the output that vary are durations and timestamps.
+    """Whether the only parts of the output that vary are durations, timestamps and process IDs.
 
     A fast clock makes durations repeatable.  So if two runs with fast clocks that start in
-    different years agree, apart from their timestamps, then nothing else varies.
+    different years agree, apart from their timestamps and IDs, then nothing else varies.
     """
-    fast = Probe((Trait.FAST_CLOCK,))
-    if not jobs.probe(job, Probe()).observed(SlaveStep.CLOCK):
+    fast = Probe((Trait.FAST_CLOCK, Trait.FIXED_PID))
+    result = jobs.probe(job, fast)
+    if not (result.observed(SlaveStep.CLOCK) or result.observed(Trait.FIXED_PID)):
         return False
-    if jobs.failure_of(job, jobs.probe(job, fast)):
+    if jobs.failure_of(job, result):
         return False
     lines = lines_without_timestamps(jobs, job, fast)
-    in_other_year = lines_without_timestamps(jobs, job, Probe((Trait.OTHER_YEAR,)))
+    in_other_year = lines_without_timestamps(jobs, job, Probe((Trait.OTHER_YEAR, Trait.FIXED_PID)))
     return _is_negligible(compare_lines(lines, in_other_year))
 
 

@@ -192,6 +192,29 @@ def test_durations_of_calls_in_other_jobs_do_not_count_as_a_changed_answer(tmp_p
     assert {check["status"] for check in checks.values()} == {"ok"}
 
 
+RETURNS_ITS_PROCESS_ID = """\
+import os, random
+from pyboinc import Pool
+def work(number):
+    return f"square {{number**2}} tag {{{}}}"
+if __name__ == "__main__":
+    with Pool(2) as pool:
+        print(*pool.map(work, range(1, 4)), sep="\\n")
+"""
+
+
+@pytest.mark.parametrize(
+    ("value", "status"),
+    [("os.getpid()", "ok"), ("random.Random(os.getpid()).random()", "incomplete")],
+)
+def test_process_id_does_not_count_unlike_what_is_computed_from_it(
+    tmp_path: Path, value: str, status: str
+) -> None:
+    files = {"app_master.py": RETURNS_ITS_PROCESS_ID.format(value)}
+    checks = run_checks(tmp_path, files, "baseline", "portability")
+    assert {check["status"] for check in checks.values()} == {status}
+
+
 MOVES_ITS_INPUTS = """\
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
