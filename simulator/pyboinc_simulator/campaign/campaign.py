@@ -249,6 +249,7 @@ class Campaign:
         project = SimulatedProject(self.slaves, faults, volunteers, self._max_output, scenario)
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         changes_entropy = not (scenario and scenario.find(Kind.SAME_SEEDS))
+        has_other_hashes = bool(scenario and scenario.find(Kind.OTHER_HASH_SEED))
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
         time_changes = scenario.find(*TIME_KINDS) if scenario else []
         with self._files_of_run(files or {}, title, is_baseline):
@@ -285,9 +286,9 @@ class Campaign:
                     large_files=str(self.slaves.large_files),
                     digests=self._digests,
                     is_sampling=self.slaves.is_sampling,
-                    is_like_baseline=not (kills or entropy or files),
+                    is_like_baseline=not (kills or entropy or files or has_other_hashes),
                 )
-                server = self._fork_servers[entropy]
+                server = self._fork_servers[entropy ^ has_other_hashes]
                 master = MasterProcess(
                     self.program, server, self.files, self._directory, start, self.slaves.debugger
                 )

@@ -66,6 +66,7 @@ class Kind(Enum):
     CLOCK_BACK = "the clock is set back after {number} results"
     CLOCK_FORWARD = "the clock is set forward after {number} results"
     OTHER_SEEDS = "the master draws other random numbers"
+    OTHER_HASH_SEED = "the master has another hash seed"
     SAME_SEEDS = "the master keeps its random numbers"
     ALL_WRONG = "every job returns other numbers"
 

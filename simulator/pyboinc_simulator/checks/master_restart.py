@@ -97,7 +97,10 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if not compared.change:
         require_observed(scenario, compared.run)
         is_hidden = bool(compared.comparison.masked) and experiments.depends_on_seeds
-        return _examine_with_same_seeds(experiments, scenario) if is_hidden else None
+        if not is_hidden:
+            return None
+        finding = _examine_hash_seed(experiments, scenario)
+        return finding or _examine_with_same_seeds(experiments, scenario)
     experiments.check_is_decided(compared)
     location = compared.location
     cause = ""
@@ -131,6 +134,34 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         Severity.WARNING if _only_changes_event_logs(experiments, compared) else compared.severity
     )
     return Finding(NAME, severity, title, scenario, compared.evidence, location, cause, fix)
+
+
+def _examine_hash_seed(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    """Return a finding if what was masked as randomness comes from the hash seed alone."""
+    baseline = experiments.baseline
+    usual = [repeat.answer for repeat in experiments.repeats_for(baseline)]
+    restarted = experiments.run(scenario)
+    comparison = experiments.compare(baseline.answer, restarted.answer, usual)
+    if comparison.change is not ChangeKind.VALUE:
+        return None
+    control = experiments.attempt(Scenario.of(Event(Kind.OTHER_HASH_SEED)))
+    if control.run is None or control.change is not ChangeKind.VALUE:
+        return None
+    with_other_numbers = experiments.run(Scenario.of(Event(Kind.OTHER_SEEDS)))
+    if experiments.compare(control.run.answer, with_other_numbers.answer, usual).change:
+        return None  # the answer is random anyway
+    compared = ComparedRun(restarted, comparison)
+    return Finding(
+        NAME,
+        Severity.ERROR,
+        f"{compared.effect} when the master is restarted",
+        scenario,
+        compared.evidence,
+        compared.location,
+        cause="the master depends on the order of a set or on hash() of a string, which differ in "
+        "each process",
+        fix="Use a list, or iterate over sorted(...)",
+    )
 
 
 def _examine_with_same_seeds(experiments: Experiments, scenario: Scenario) -> Finding | None:

@@ -215,6 +215,21 @@ def test_process_id_does_not_count_unlike_what_is_computed_from_it(
     assert {check["status"] for check in checks.values()} == {status}
 
 
+@pytest.mark.parametrize(
+    ("end", "status"),
+    [
+        ("print(sum(ord(x) * results[n] for n, x in enumerate(set('abcdefgh'), 1)))", "error"),
+        ("print(set('abcdefgh'), sum(results.values()))", "ok"),
+        ("import random; print(random.random() * hash('a'), sum(results.values()))", "ok"),
+    ],
+)
+def test_order_of_a_masters_set_is_not_taken_for_randomness(
+    tmp_path: Path, end: str, status: str
+) -> None:
+    files = make_program(jobs=8, end=end)
+    assert run_check(tmp_path, files, "master-restart")["status"] == status
+
+
 MOVES_ITS_INPUTS = """\
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
