@@ -28,7 +28,7 @@ FROM_CONDA ?= python actionlint-1.7 ucrt
 # The newest Python stays out of PATH, where it could hide one with a number.
 PYENV = $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions
 PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(PYENV)/3.*/bin) \
-	$(patsubst %,"$(CURDIR)"/$(CONDA)/%/bin,$(filter python-%,$(FROM_CONDA))))
+	$(patsubst %,"$(CURDIR)"/$(CONDA)/%/bin,$(filter-out python,$(FROM_CONDA))))
 
 # CPython's own tests of executors, for a Python that comes without them.
 export PYBOINC_TEST_CPYTHON ?= $(dir $(lastword $(wildcard $(PYENV)/3.1?*/lib/*/test/test_concurrent_futures)))
