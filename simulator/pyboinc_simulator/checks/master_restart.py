@@ -144,11 +144,13 @@ def _examine_hash_seed(experiments: Experiments, scenario: Scenario) -> Finding 
     comparison = experiments.compare(baseline.answer, restarted.answer, usual)
     if comparison.change is not ChangeKind.VALUE:
         return None
-    control = experiments.attempt(Scenario.of(Event(Kind.OTHER_HASH_SEED)))
+    other_hashes = Event(Kind.OTHER_HASH_SEED)
+    control = experiments.attempt(Scenario.of(other_hashes))
     if control.run is None or control.change is not ChangeKind.VALUE:
         return None
     with_other_numbers = experiments.run(Scenario.of(Event(Kind.OTHER_SEEDS)))
-    if experiments.compare(control.run.answer, with_other_numbers.answer, usual).change:
+    later = experiments.run(Scenario.of(other_hashes, Event(Kind.OTHER_HOSTS)))
+    if experiments.compare(control.run.answer, with_other_numbers.answer, [later.answer]).change:
         return None  # the answer is random anyway
     compared = ComparedRun(restarted, comparison)
     return Finding(

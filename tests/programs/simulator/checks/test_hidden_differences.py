@@ -220,7 +220,7 @@ def test_process_id_does_not_count_unlike_what_is_computed_from_it(
     [
         ("print(sum(ord(x) * results[n] for n, x in enumerate(set('abcdefgh'), 1)))", "error"),
         ("print(set('abcdefgh'), sum(results.values()))", "ok"),
-        ("import random; print(random.random() * hash('a'), sum(results.values()))", "ok"),
+        ("import random; print(random.random() + hash('a') % 1000, results[8])", "ok"),
     ],
 )
 def test_order_of_a_masters_set_is_not_taken_for_randomness(
