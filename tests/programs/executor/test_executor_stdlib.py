@@ -8,6 +8,7 @@ first lines of pytest's output say so.
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -67,18 +68,16 @@ def _make_test_case(mixin: type) -> type:
 
     @pytest.fixture(autouse=True)
     def set_up_directory(self: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        # Some tests create an executor without arguments, which then uses the working directory.
         monkeypatch.chdir(tmp_path)
         monkeypatch.setenv("PYBOINC_BACKEND", "local")
         monkeypatch.setenv("PYBOINC_QUIET", "1")
-        self.executor_kwargs = {"directory": tmp_path}
+        self.executor_type = partial(pyboinc.Executor, directory=tmp_path)
 
     # Setting a test method to None removes it.
     left_out = dict.fromkeys({*INAPPLICABLE_TESTS, *SLOW_REDUNDANT_TESTS} & vars(mixin).keys())
     names = {
         **left_out,
         "set_up_directory": set_up_directory,
-        "executor_type": pyboinc.Executor,
         "worker_count": 2,
     }
     return type(f"Test{mixin.__name__}", (ExecutorMixin, mixin, BaseTestCase), names)
