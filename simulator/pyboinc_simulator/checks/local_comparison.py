@@ -134,9 +134,16 @@ def _examine_difference(
     finding = _explain_by_workers(experiments, replace(finding, evidence=(f"locally: {change}",)))
     if finding.cause:
         return finding
-    reasons = result.not_checked if depends_on_order else result.incomplete
+    is_only_order = depends_on_order and _agrees_in_job_order(experiments)
+    reasons = result.not_checked if is_only_order else result.incomplete
     reasons.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
     return None
+
+
+def _agrees_in_job_order(experiments: Experiments) -> bool:
+    with experiments.limited_by_baseline():
+        serial = _run_serially(experiments, LocalWorkers.ONE)
+    return not experiments.judge(serial).change.alters_answer
 
 
 def _advice_on_varying_runs(experiments: Experiments) -> str:
