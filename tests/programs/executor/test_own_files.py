@@ -827,9 +827,9 @@ def test_nested_mount_is_not_overlaid(program: Program) -> None:
         overlays.mount("", f"{program.folder}/data", 0, "tmpfs")
         os.chdir(program.folder)
         write("data/x", "real")
-        view = create_private_view(program.folders, [".pyboinc"], str(program.scratch))
-        # In a user namespace, the kernel refuses to hide an existing mount under an overlay.
-        if view is None:
+        try:
+            view = create_private_view(program.folders, [".pyboinc"], str(program.scratch))
+        except OSError:  # in a user namespace, no overlay may hide an existing mount
             assert os.geteuid()
             return
 

@@ -52,7 +52,7 @@ def test_finding_is_printed_at_once_and_is_in_the_reports_after_sigterm(tmp_path
     assert rest.splitlines()[-1].startswith("STOPPED: 1 error")
     cases = ElementTree.parse(tmp_path / "junit.xml").iter("testcase")
     tags = {case.get("name"): case[0].tag for case in cases}
-    assert tags == {"order": "failure", "checkpoint": "skipped", "simulate": "error"}
+    assert tags == {"order": "failure", "checkpoint": "error", "simulate": "error"}
     page = (tmp_path / "report.html").read_text()
     assert "STOPPED" in page
     assert "error [order]" in page
