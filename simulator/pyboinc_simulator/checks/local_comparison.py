@@ -17,7 +17,7 @@ from pyboinc_simulator.answers.compare import Comparison
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.answers.generated_names import pattern_of
 from pyboinc_simulator.answers.ignored_files import is_compared
-from pyboinc_simulator.answers.lines import shape_of, words_of
+from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
@@ -134,16 +134,17 @@ def _examine_difference(
     finding = _explain_by_workers(experiments, replace(finding, evidence=(f"locally: {change}",)))
     if finding.cause:
         return finding
-    is_only_order = depends_on_order and _agrees_in_job_order(experiments)
+    is_only_order = depends_on_order and _has_same_values_with_one_worker(experiments)
     reasons = result.not_checked if is_only_order else result.incomplete
     reasons.append(f"{_LOCAL_DIFFERS} (locally: {change}){doubt}")
     return None
 
 
-def _agrees_in_job_order(experiments: Experiments) -> bool:
+def _has_same_values_with_one_worker(experiments: Experiments) -> bool:
+    """Their order may still differ, because ``as_completed`` keeps finished futures in a set."""
     with experiments.limited_by_baseline():
         serial = _run_serially(experiments, LocalWorkers.ONE)
-    return not experiments.judge(serial).change.alters_answer
+    return experiments.judge(serial).change is not ChangeKind.VALUE
 
 
 def _advice_on_varying_runs(experiments: Experiments) -> str:
