@@ -185,7 +185,7 @@ if __name__ == "__main__":
 
 
 def test_durations_of_calls_in_other_jobs_do_not_count_as_a_changed_answer(tmp_path: Path) -> None:
-    """Which files a job gets, and so whether it is computed anew, depends on earlier requests."""
+    """Which files a job gets, and so whether it is recomputed, depends on earlier requests."""
     files = {f"data/{number}.txt": str(number) for number in range(3)}
     files["app_master.py"] = TIMES_CALLS_THAT_REQUEST_FILES
     checks = run_checks(tmp_path, files, "order", "master-restart")
