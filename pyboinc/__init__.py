@@ -68,13 +68,13 @@ if TYPE_CHECKING:
     from pyboinc.errors import RejectedResult as RejectedResult
     from pyboinc.errors import ReplayMismatch as ReplayMismatch
     from pyboinc.errors import SlaveError as SlaveError
-    from pyboinc.executor.executor import Executor as Executor
-    from pyboinc.executor.executor import ProcessPoolExecutor as ProcessPoolExecutor
-    from pyboinc.executor.pool import Pool as Pool
     from pyboinc.jobs.backend_api import Failure as Failure
     from pyboinc.jobs.backend_api import Job as Job
     from pyboinc.master.functions import pyboinc_call as pyboinc_call
     from pyboinc.master.functions import pyboinc_master as pyboinc_master
+    from pyboinc.pools.executor import Executor as Executor
+    from pyboinc.pools.executor import ProcessPoolExecutor as ProcessPoolExecutor
+    from pyboinc.pools.pool import Pool as Pool
     from pyboinc.slave import pyboinc_cores as pyboinc_cores
     from pyboinc.slave import pyboinc_fraction_done as pyboinc_fraction_done
     from pyboinc.slave import pyboinc_get_input as pyboinc_get_input

@@ -190,3 +190,13 @@ class Interrupted(PyboincError, KeyboardInterrupt):
     """
 
     exit_code = 130
+
+
+def master_only_error(name: str) -> BaseException:
+    """Return the error for a slave that has called *name*, a function or class for masters."""
+    starts_master = name in ("pyboinc_master", "Executor", "Pool", "ProcessPoolExecutor")
+    kind = NoMasterHere if starts_master else PyboincError
+    return kind(
+        name + " is for a master program, and was called in a slave, or in a module that a "
+        "slave imports; move what both need into a separate module"
+    )

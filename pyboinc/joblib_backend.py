@@ -24,8 +24,8 @@ from typing import Any
 from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBackend
 
 from pyboinc import system
-from pyboinc.executor.executor import ProcessPoolExecutor
-from pyboinc.executor.remote.refusals import note_passed_on
+from pyboinc.pools.executor import ProcessPoolExecutor
+from pyboinc.pools.remote.refusals import note_passed_on
 
 _CLAIMED_PARALLEL_JOBS = 10_000
 """The parallelism that we report to joblib, so that it hands the executor many calls at once."""

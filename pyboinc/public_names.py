@@ -1,11 +1,11 @@
-"""Implements ``import pyboinc``: provides the public names, and starts to record a master's reads.
+"""Implements ``import pyboinc``: provides the public names, and starts to record a master's writes.
 
 ``pyboinc/__init__.py`` re-exports this module's ``__getattr__``, which imports each name on first
 use.  Eager imports would fail in a slave, which has only part of the package, and would slow down a
 master.
 
-A restarted master reuses its earlier jobs unless a file that it read has changed.  So its reads
-are recorded, from the earliest moment possible: this import.
+Files that a master writes itself do not count as its data, so its writes are recorded from the
+earliest moment possible: this import.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import sys
 from importlib import import_module
 
-from pyboinc.slave_detection import IN_SLOT, master_only_stub
+from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave's modules
@@ -25,8 +25,8 @@ __version__ = "0.1.0"
 _MASTER_MODULES = (
     "master.functions",
     "stored_results",
-    "executor.executor",
-    "executor.pool",
+    "pools.executor",
+    "pools.pool",
 )
 """The modules that only masters need, which are slow to import."""
 
@@ -37,15 +37,15 @@ MODULE_BY_NAME = {
     "DirectoryBusy": "errors",
     "DirectoryDamaged": "errors",
     "EncodeError": "errors",
-    "Executor": "executor.executor",
+    "Executor": "pools.executor",
     "Failure": "jobs.backend_api",
     "FirstJobsFailed": "errors",
     "Interrupted": "errors",
     "Job": "jobs.backend_api",
     "JobDirectoryError": "errors",
     "JobsFailed": "errors",
-    "Pool": "executor.pool",
-    "ProcessPoolExecutor": "executor.executor",
+    "Pool": "pools.pool",
+    "ProcessPoolExecutor": "pools.executor",
     "PyboincError": "errors",
     "RejectedArchive": "errors",
     "RejectedRequest": "errors",
@@ -98,7 +98,7 @@ def _load(name: str) -> Any:
     """
     module = MODULE_BY_NAME[name]
     if _is_slave() and module in _MASTER_MODULES:
-        return master_only_stub(name)
+        return _master_only_stub(name)
     try:
         if not _is_slave() and module in ("jobs.backend_api", *_MASTER_MODULES):
             import_module("pyboinc.master").refuse_windows()
@@ -107,7 +107,20 @@ def _load(name: str) -> Any:
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("pyboinc.") or _has_masters_half():
             raise
-        return master_only_stub(name)  # this part of the package is not sent to hosts
+        return _master_only_stub(name)  # this part of the package is not sent to hosts
+
+
+def _master_only_stub(name: str) -> Any:
+    """Return a stand-in for the master-only *name*, which can be imported but raises if called."""
+
+    def refuse(*arguments: Any, **keywords: Any) -> Any:
+        # A pool's spawned worker counts as a slave only while it imports the script.
+        if not _is_slave():
+            return __getattr__(name)(*arguments[1:], **keywords)
+        raise import_module("pyboinc.errors").master_only_error(name)
+
+    # The stub is a class, because some of the names, such as Executor, are classes.
+    return type(name, (), {"__new__": refuse})
 
 
 def _has_masters_half() -> bool:

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 from pyboinc import codec
 from pyboinc.codec.output_files import split
 from pyboinc.errors import ConfigurationError, RejectedResult
-from pyboinc.executor.cache.stored_calls import StoredCalls
 from pyboinc.jobs.backend_api.attempts import SUCCESS
 from pyboinc.jobs.jobdir import ERROR
 from pyboinc.jobs.jobdir.compact import jobs_in
@@ -24,6 +23,7 @@ from pyboinc.jobs.jobdir.spool import SpooledCall
 from pyboinc.jobs.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master.outdated_results import is_removed
 from pyboinc.master.stored_runs import ReadOnlyBatch, StoredRun, StoredRuns
+from pyboinc.pools.cache.stored_calls import StoredCalls
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.shipping.validation.declared_files import require_declared
 from pyboinc.shipping.validation.job_formats import format_of

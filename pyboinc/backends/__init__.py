@@ -1,6 +1,7 @@
-"""The backends, which run a master's jobs: local, served, lab, boinc and simulated.
+"""The backends, which run a master's jobs: local, served, boinc and simulated.
 
-They implement :mod:`pyboinc.jobs.backend_api`.  This package is the public place of that interface,
+Those for labs, ssh and Slurm are in :mod:`pyboinc.lab`.
+All implement :mod:`pyboinc.jobs.backend_api`.  This package is the public place of that interface,
 for third parties, and has every type that its signatures name::
 
     from pyboinc.backends import Backend, Counts

@@ -22,14 +22,14 @@ Opener = Callable[[JobDirectory, Settings], Backend]
 
 def _open_class(name: str, directory: JobDirectory, settings: Settings) -> Backend:
     with unshadowed_imports():
-        opener: Opener = resolve_name(f"pyboinc.backends.{name}")
+        opener: Opener = resolve_name(f"pyboinc.{name}")
     return opener(directory, settings)
 
 
 def _open_local(directory: JobDirectory, settings: Settings) -> Backend:
     # A served project gives its jobs to real BOINC clients, rather than to emulated hosts.
     name = "served:ServedBackend" if settings.is_served else "local:LocalBackend"
-    return _open_class(name, directory, settings)
+    return _open_class(f"backends.{name}", directory, settings)
 
 
 def _open_installed(
@@ -45,11 +45,11 @@ def _open_installed(
 
 
 _BUILT_IN: dict[str, Opener] = {
-    "boinc": partial(_open_class, "boinc.backend:BoincBackend"),
-    "lab": partial(_open_class, "lab:LabBackend"),
+    "boinc": partial(_open_class, "backends.boinc.backend:BoincBackend"),
+    "lab": partial(_open_class, "lab.backend:LabBackend"),
     "local": _open_local,
-    "simulated": partial(_open_class, "simulated:SimulatedBackend"),
-    "ssh": partial(_open_class, "ssh:SshBackend"),
+    "simulated": partial(_open_class, "backends.simulated:SimulatedBackend"),
+    "ssh": partial(_open_class, "lab.private.backend:SshBackend"),
 }
 
 

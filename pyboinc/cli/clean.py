@@ -16,7 +16,6 @@ from pyboinc.errors import (
     DirectoryDamaged,
     PyboincError,
 )
-from pyboinc.executor.cache.result_history import ResultHistory
 from pyboinc.jobs.jobdir import ERROR, OUTPUT, JobDirectory, cleaning, copies
 from pyboinc.jobs.jobdir.compact import as_ranges, jobs_in
 from pyboinc.master.outdated_results import (
@@ -28,6 +27,7 @@ from pyboinc.master.outdated_results import (
 )
 from pyboinc.master.reporting.next_command import directory_suffix
 from pyboinc.master.stored_runs import StoredRun, StoredRuns
+from pyboinc.pools.cache.result_history import ResultHistory
 from pyboinc.server.serve.server_discovery import ServerDiscovery
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.filesystem import disk

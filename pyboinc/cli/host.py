@@ -13,15 +13,15 @@ from pathlib import Path
 import click
 
 from pyboinc import config
-from pyboinc.backends.lab.api_client import LabApiClient
-from pyboinc.backends.lab.membership import load_membership
 from pyboinc.cli.common.options import ParsedBy, echo
 from pyboinc.config import readers
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError
-from pyboinc.server.clients.allocation import Allocation
-from pyboinc.server.clients.client_copy import ClientCopy
-from pyboinc.server.clients.lent_allocation import (
+from pyboinc.lab.backend.api_client import LabApiClient
+from pyboinc.lab.backend.membership import load_membership
+from pyboinc.lab.clients.allocation import Allocation
+from pyboinc.lab.clients.client_copy import ClientCopy
+from pyboinc.lab.clients.lent_allocation import (
     AllocationReport,
     LentAllocation,
     RunOrder,
@@ -29,9 +29,9 @@ from pyboinc.server.clients.lent_allocation import (
     explain_cache,
     free_abandoned_seats,
 )
-from pyboinc.server.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
-from pyboinc.server.clients.logins import Logins
-from pyboinc.server.clients.project_login import ProjectLogin, UnknownServer, check_key
+from pyboinc.lab.clients.lent_hosts import NONE_USABLE, Lending, remove_directory
+from pyboinc.lab.clients.logins import Logins
+from pyboinc.lab.clients.project_login import ProjectLogin, UnknownServer, check_key
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import printable_line
 from pyboinc.utils.messages.log import say

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import click
 
-from pyboinc.backends.lab.api_client import LabApiClient
-from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.cli.common.options import ParsedBy, echo
 from pyboinc.config.readers import lab_url
+from pyboinc.lab.backend.api_client import LabApiClient
+from pyboinc.lab.backend.membership import JoinedLab, save_membership
 from pyboinc.utils.messages.trust import job_warning, work_directory_warning
 
 

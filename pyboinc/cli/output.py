@@ -15,14 +15,14 @@ from typing import NamedTuple
 
 import click
 
-from pyboinc.backends.lab import LabBackend
-from pyboinc.backends.ssh.batch_reader import BatchReader
 from pyboinc.cli.common.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobs.backend_api import WITHDRAWN, Attempt, Failure
 from pyboinc.jobs.backend_api.hosts import display_host
 from pyboinc.jobs.backend_api.statuses import statuses_at
 from pyboinc.jobs.jobdir import OUTPUT
+from pyboinc.lab.backend import LabBackend
+from pyboinc.lab.private.batch_reader import BatchReader
 from pyboinc.master.reporting.failures_text import describe_ending
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.utils.messages.formatting import (

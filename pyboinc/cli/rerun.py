@@ -14,9 +14,9 @@ import click
 from pyboinc.cli.common.options import JOB_DIRECTORY, echo
 from pyboinc.cli.common.raised_calls import find_raised_calls
 from pyboinc.cli.common.stored_batch import StoredBatch, open_to_change
-from pyboinc.executor.cache.result_history import ResultHistory
 from pyboinc.jobs.jobdir import ERROR, OUTPUT, OutcomeFile, previous
 from pyboinc.jobs.jobdir.paths import JobPaths
+from pyboinc.pools.cache.result_history import ResultHistory
 from pyboinc.reuse.runs.history import RunHistory
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.utils.messages.formatting import pluralize

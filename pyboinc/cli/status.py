@@ -185,7 +185,7 @@ def _has_run_failed(batch: StoredBatch) -> bool:
     if EXECUTOR_ORIGIN not in batch.record.origins:
         return False
     # Imported late: the pools' modules are slow to import, and most batches do not need them.
-    from pyboinc.executor.cache.result_history import ResultHistory
+    from pyboinc.pools.cache.result_history import ResultHistory
 
     return ResultHistory(batch.directory).has_failed
 

@@ -1,45 +1,15 @@
-"""``pyboinc lab``: a server that shares office computers among the members of a research lab.
+"""Runs jobs on the user's own computers: in a lab, over ssh, or through Slurm.
 
-The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
-computers run BOINC clients.  Masters submit batches of jobs over HTTP.  For example::
+A *lab* is one BOINC project with many batches.  A group shares one with ``pyboinc lab``, and a run
+with ``--ssh`` or ``--slurm`` starts one for itself::
 
-    pyboinc lab serve /srv/lab                    # the administrator starts the lab
-    pyboinc lab invite /srv/lab ann               # prints a `pyboinc join` command for Ann
-    python app_master.py --lab                    # Ann submits jobs, once she has joined
+    python app_master.py --lab
+    python app_master.py --ssh ws1,ws2
 
-The lab's pages and messages call a batch a *program*, and a host a *computer*.  The modules are:
+The core does not import this package.  Each folder imports only those listed after it:
 
-    lab_server.py         the process and its web server
-    private_lab.py        the lab that a run with ``--ssh`` starts for itself
-    absent_batches.py     the unfinished batches of that lab's other scripts
-    slurm_allocations.py  submits and follows the allocations of a run with ``--slurm``
-    lab_project.py        the lab's one BOINC project, and the thread that owns its state
-    group_commit.py       lets the requests that wait for that thread share their commits
-    project_routes.py     the URLs of that project, and of each batch
-    scheduler.py          takes reports and sends jobs, for all batches
-    fair_share.py         chooses the program that gets the next job
-    batch_manager.py      opens, polls and closes the batches
-    lab_batch.py          the lab's copy of one master's batch
-    hosted_batch.py       runs a batch's jobs in the lab's own project
-    output_comparison.py  compares outputs without running the author's code
-    real_project.py       a real BOINC project as an alternative to the lab's own
-    lab_urls.py           the lab's present and earlier addresses
-    disk_space.py         pauses the batches while the disk is full
-    standby.py            answers BOINC clients while the lab is down
-    hosts/                attaches computers, and lists them
-    members/              the members' keys, and the HTTP interface for their masters
-    packages/             Python, wheels and conda packages for the computers
-    monitoring/           the lab's status, as text and as a page
-    admin/                the administrator's commands
-
-The lab's directory contains:
-
-    DIR/lab.json                    the office password and the administrator's key
-    DIR/people.json                 the invited people and the hashes of their keys
-    DIR/people/NAME/TOKEN/          a job directory for each batch: its calls, jobs and outcomes
-    DIR/project.sqlite              the project's name, its computers and their load
-    DIR/apps/                       the app versions that computers run, from ``pyboinc build``
-    DIR/keys/                       the keys that sign project URLs, app versions and users' code
-    DIR/reserve                     deleted to make room when the disk is full
-    DIR/log                         the log
+    private/  the lab of one run with ``--ssh`` or ``--slurm``, and its backend
+    server/   the lab's server, which shares the hosts among its members' batches
+    clients/  starts BOINC's client on computers that have neither root, Python nor BOINC
+    backend/  the master's end of the connection to a lab
 """

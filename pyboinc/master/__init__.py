@@ -8,8 +8,8 @@ A user's program calls the two functions in ``functions.py``::
 
     pyboinc_master(make_calls, print)  # prints each output as it arrives
 
-``master.py`` drives a run, and ``batch.py`` makes each step crash-safe.  A run passes through these
-modules, in this order:
+``phases.py`` finds the job directory, ``master.py`` drives a run, and ``batch.py`` makes each step
+crash-safe.  A run passes through these modules, in this order:
 
 * ``batch_opening.py`` starts or resumes a batch; ``changed_slaves.py`` deals with edited slaves.
 * ``phase_calls.py`` runs ``make_calls``, or reuses its recorded calls if ``run_comparison.py``

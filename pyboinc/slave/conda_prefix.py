@@ -1,6 +1,6 @@
 """Installs the conda packages that a lab sends with a job, and gives the job their programs.
 
-The lab repacks each package as a zip (:mod:`pyboinc.lab.packages.conda_repacking`), which is
+The lab repacks each package as a zip (:mod:`pyboinc.lab.server.packages.conda_repacking`), which is
 downloaded, checked and cached like a wheel.  A set of them is installed in a *prefix*, which is an
 environment of :mod:`.package_cache`.
 

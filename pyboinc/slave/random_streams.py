@@ -7,7 +7,7 @@ ran before them.  Generators with equal states draw equal numbers, as they would
 generator is reseeded in place, because other objects may refer to it.
 
 Those in the program's variables are always shared.  For those in a call's arguments or closure, the
-program decides (``executor/local/shared_generators.py``).  Under the setting ``keep_generators``,
+program decides (``pools/local/shared_generators.py``).  Under the setting ``keep_generators``,
 none is reseeded, and each process starts with the states that a fork of the program would have.
 
 For a given seed, ``random.random()``, numpy's ``RandomState`` and numpy's bit generators give the

@@ -42,14 +42,14 @@ from servers.served_masters import (
 )
 
 from pyboinc import codec
-from pyboinc.backends.lab.api_client import PROTOCOL
+from pyboinc.lab.backend.api_client import PROTOCOL
 from pyboinc.slave.seal import Seal
 
 ANSWER = "The answer is 506\n"
 
 WITH_OTHER_PROTOCOL = """
 import runpy
-from pyboinc.backends.lab import api_client
+from pyboinc.lab.backend import api_client
 
 api_client.PROTOCOL = {}
 runpy.run_path("app_master.py", run_name="__main__")

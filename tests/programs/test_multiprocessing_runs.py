@@ -61,7 +61,7 @@ SCRIPTS = {
     "unguarded context": UNGUARDED.format(setup="", pool="mp.get_context('spawn').Pool(1)"),
     # The pool starts a new interpreter instead of a fork, which loads the context first.
     "unguarded, unsafe to fork": UNGUARDED.format(
-        setup="from pyboinc.executor.local import program_copy as c; c._is_fork_unsafe = bool",
+        setup="from pyboinc.pools.local import program_copy as c; c._is_fork_unsafe = bool",
         pool="mp.pool.Pool(1, context=mp.get_context('fork'))",
     ),
 }

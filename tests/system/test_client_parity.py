@@ -99,7 +99,7 @@ def handle_error(failure):
         open("wait").read()
 
 def cancel(*_):
-    from pyboinc.master.functions import _masters
+    from pyboinc.master.phases import _masters
     for master in _masters.values():
         master._batch.backend._link.channel.send({{"cancel": True}})
 

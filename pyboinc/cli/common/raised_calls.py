@@ -58,7 +58,7 @@ def find_raised_calls(batch: StoredBatch) -> list[RaisedCall]:
 def _jobs_to_search(batch: StoredBatch) -> list[int]:
     """Return the jobs whose outputs may hold an exception, since reading all may take minutes."""
     # Imported late: the pools' modules are slow to import, and most batches do not need them.
-    from pyboinc.executor.cache.result_history import ResultHistory
+    from pyboinc.pools.cache.result_history import ResultHistory
 
     handled = set(batch.journal.handled.jobs)  # first, since a master may be running
     outputs = {each.sequence for each in batch.directory.outcomes() if each.kind == OUTPUT}

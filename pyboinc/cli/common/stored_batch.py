@@ -95,7 +95,7 @@ class StoredBatch:
         """The batch's backend.  Creating it does not start anything."""
         backend = find_backend(self.record.backend)(self.directory, self.settings)
         if self.directory.read_only and self.record.backend == "ssh":
-            from pyboinc.backends.ssh import SshBackend  # slow to import
+            from pyboinc.lab.private.backend import SshBackend  # slow to import
 
             return backend.reader() if isinstance(backend, SshBackend) else backend
         return backend

@@ -12,12 +12,12 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from pyboinc import config
-from pyboinc.backends.lab.api_client import LabApiClient, LabUnreachable, RequestTooLarge
-from pyboinc.backends.lab.membership import load_membership
 from pyboinc.cli.common.stored_batch import StoredBatch
 from pyboinc.cli.doctor.findings import DoctorFinding, refused_upload
 from pyboinc.cli.doctor.local_checks import check_waiting_jobs
 from pyboinc.errors import PyboincError
+from pyboinc.lab.backend.api_client import LabApiClient, LabUnreachable, RequestTooLarge
+from pyboinc.lab.backend.membership import load_membership
 from pyboinc.master.resuming.remembered_settings import with_remembered
 from pyboinc.server.scheduler.protocol.upload_request import MAX_OVERHEAD
 from pyboinc.utils.messages.formatting import format_size

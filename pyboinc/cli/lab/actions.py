@@ -18,7 +18,7 @@ from typing import Any
 from pyboinc.cli.common.options import echo
 from pyboinc.cli.lab.versions import update_versions_or_warn
 from pyboinc.errors import PyboincError
-from pyboinc.lab.members.access_keys import OFFICE, AccessKeys
+from pyboinc.lab.server.members.access_keys import OFFICE, AccessKeys
 from pyboinc.server.addresses import loopback_warning
 from pyboinc.utils.filesystem import disk
 from pyboinc.utils.messages.formatting import pluralize, shell_quote
@@ -27,7 +27,7 @@ from pyboinc.utils.messages.trust import HOST_OWNER_WARNING, job_warning
 
 
 def serve(directory: Path, flags: Mapping[str, Any]) -> None:
-    from pyboinc.lab.lab_server import Lab, LabOptions
+    from pyboinc.lab.server.lab_server import Lab, LabOptions
 
     lab = Lab(directory, LabOptions(**flags))
     if flags["project"] is None:  # a real project has its own app versions
@@ -37,8 +37,8 @@ def serve(directory: Path, flags: Mapping[str, Any]) -> None:
 
 
 def back_up(lab: Path, destination: Path) -> None:
-    from pyboinc.lab.admin import backup
-    from pyboinc.lab.lab_urls import url_of
+    from pyboinc.lab.server.admin import backup
+    from pyboinc.lab.server.lab_urls import url_of
 
     url_of(lab)  # raises unless it is a lab
     backup.back_up(lab, destination.absolute())
@@ -47,7 +47,7 @@ def back_up(lab: Path, destination: Path) -> None:
 
 def manage_keys(lab: Path, shows_all: bool, new_office_password: bool, new_admin_key: bool) -> None:
     """Replace the secrets that are named, and print those, or all."""
-    from pyboinc.lab.lab_urls import url_of
+    from pyboinc.lab.server.lab_urls import url_of
 
     url = url_of(lab)
     keys = AccessKeys(lab)
@@ -64,7 +64,7 @@ def manage_keys(lab: Path, shows_all: bool, new_office_password: bool, new_admin
 
 
 def invite(lab: Path, person: str) -> None:
-    from pyboinc.lab.lab_urls import url_of
+    from pyboinc.lab.server.lab_urls import url_of
 
     url = url_of(lab)
     key = AccessKeys(lab).invite(person)
@@ -84,9 +84,9 @@ def perform(lab: Path, name: str, target: object = None) -> None:
     it is the value of ``--older-than``, and None selects the default number of days.
     """
     from pyboinc.jobs.jobdir.paths import JobPaths
-    from pyboinc.lab.admin import commands
-    from pyboinc.lab.admin.administration import DEFAULT_DAYS, Action
-    from pyboinc.lab.lab_urls import url_of
+    from pyboinc.lab.server.admin import commands
+    from pyboinc.lab.server.admin.administration import DEFAULT_DAYS, Action
+    from pyboinc.lab.server.lab_urls import url_of
 
     action = Action(name)
     url_of(lab)  # raises unless it is a lab
@@ -101,7 +101,7 @@ def perform(lab: Path, name: str, target: object = None) -> None:
 
 def write_systemd_unit(lab: Path, flags: Mapping[str, Any]) -> None:
     """Write a systemd unit that serves the lab with *flags*, and print how to install it."""
-    from pyboinc.lab.admin.systemd_unit import write_unit
+    from pyboinc.lab.server.admin.systemd_unit import write_unit
     from pyboinc.server.web.certificate import certificate_files
 
     certificate_files(flags["tls_certificate"], flags["tls_key"])  # raises if one is missing
@@ -166,7 +166,7 @@ def _print_administrator_key(url: str, keys: AccessKeys) -> None:
 
 def withdraw(lab: Path, person: str) -> None:
     """Revoke the keys of *person*, and cancel their unfinished jobs."""
-    from pyboinc.lab.admin import withdrawal
+    from pyboinc.lab.server.admin import withdrawal
 
     # The directories of the batches that are not cancelled yet.
     pending = withdrawal.withdraw(lab, person)

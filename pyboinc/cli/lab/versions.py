@@ -32,7 +32,7 @@ def update_versions(lab: Path, new_packages: Sequence[str] = ()) -> None:
     They are needed if there are *new_packages* to bundle, or if a platform has no up-to-date
     version, as after an upgrade of PyBOINC.
     """
-    from pyboinc.lab.packages.version_builder import VersionBuilder  # slow to import
+    from pyboinc.lab.server.packages.version_builder import VersionBuilder  # slow to import
 
     builder = VersionBuilder(lab, _APP, PYTHON_VERSION)
     # Only a platform that has no app version yet may be skipped.  Any other would keep its old one,

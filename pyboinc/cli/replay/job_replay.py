@@ -25,16 +25,16 @@ from pyboinc.backends.local import LocalBackend
 from pyboinc.cli.common.options import echo
 from pyboinc.cli.common.stored_batch import StoredBatch
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.dispatch.call_replay import (
+from pyboinc.jobs.jobdir import check_archive
+from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY
+from pyboinc.jobs.jobdir.spool import SpooledCall
+from pyboinc.master.reporting.failures_text import signal_name
+from pyboinc.pools.dispatch.call_replay import (
     DEBUG_FILE,
     FUNCTION_FILE,
     SLOT_VARIABLE,
     function_id,
 )
-from pyboinc.jobs.jobdir import check_archive
-from pyboinc.jobs.jobdir.paths import ARCHIVES_DIRECTORY
-from pyboinc.jobs.jobdir.spool import SpooledCall
-from pyboinc.master.reporting.failures_text import signal_name
 from pyboinc.server.batch_database.records import InstanceExecution
 from pyboinc.shipping.archive import large_files
 from pyboinc.shipping.archive.job_kind import JobKind

@@ -51,6 +51,12 @@ AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__modul
 CLOCK_READING_KEY = digest(b"a time")
 """The hash of any value that was read from a clock, if the search ignores those."""
 
+_NAMES_IN_KEYS = {
+    "pyboinc.pools.executor": "pyboinc.executor.executor",
+    "pyboinc.pools.pool": "pyboinc.executor.pool",
+}
+"""The keys of stored results know the modules of the public pools by these names."""
+
 OWN_PART = "package pyboinc"
 OWN_HASH = digest(b"any release")
 """The part that is PyBOINC itself has this fixed hash, so that an upgrade changes no key."""
@@ -264,7 +270,7 @@ class Dependencies:
                 is_own = package == "pyboinc"
                 self.keys[f"package {package}"] = OWN_HASH if is_own else hash_of_package(package)
             if not is_function or imported_attribute(module, item.__qualname__) is item:
-                return f"{module}:{getattr(item, '__qualname__', '')}"
+                return f"{_NAMES_IN_KEYS.get(module, module)}:{getattr(item, '__qualname__', '')}"
         if isinstance(item, types.ModuleType):
             return module
         name = f"{module}:{item.__qualname__}"

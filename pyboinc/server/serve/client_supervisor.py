@@ -33,7 +33,7 @@ from pathlib import Path
 
 from pyboinc import system
 from pyboinc.config.table import count_cores
-from pyboinc.server.clients.client_files import (
+from pyboinc.server.client_files import (
     BACKOFF_OPTIONS,
     ClientVersion,
     attachment_files,

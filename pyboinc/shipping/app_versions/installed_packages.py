@@ -1,6 +1,6 @@
 """Finds the installed packages that a program's jobs need, on each of a lab's platforms.
 
-:mod:`pyboinc.backends.lab.package_sender` tells the lab about these packages, so that its computers
+:mod:`pyboinc.lab.backend.package_sender` tells the lab about these packages, so that its computers
 get the same versions as the user has.  Nothing is imported to find them.
 
 A *package* here is an installed distribution, or a module that belongs to none, as after ``pip

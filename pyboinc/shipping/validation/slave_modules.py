@@ -25,9 +25,9 @@ from traceback import walk_tb
 from types import ModuleType
 from typing import NamedTuple
 
-from pyboinc.errors import NoMasterHere
+from pyboinc.errors import NoMasterHere, master_only_error
 from pyboinc.shipping.analysis.syntax import module_level_nodes, names_bound
-from pyboinc.slave_detection import IN_SLOT, master_only_stub
+from pyboinc.slave_detection import IN_SLOT
 from pyboinc.utils.filesystem.disk import job_directory_error, wrap_os_errors
 
 _MAX_ERROR_CHARACTERS = 200
@@ -163,7 +163,7 @@ def check_master_may_start() -> None:
     """Raise ``NoMasterHere`` in a process that computes a job, or during a tolerant import."""
     is_computing_job = IN_SLOT in os.environ
     if is_computing_job or _imports_in_progress:
-        master_only_stub("pyboinc_master")()  # raises the error that a slave would get
+        raise master_only_error("pyboinc_master")
 
 
 def _import_tolerantly(

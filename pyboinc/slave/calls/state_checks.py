@@ -6,7 +6,7 @@ import has given such a name another value, it gets the program's where the chec
 Otherwise it gets a *tripwire*, an object that fails the call that uses it.  So a difference that no
 call notices is harmless.
 
-``executor/remote/program/host_state.py`` makes the checks.
+``pools/remote/program/host_state.py`` makes the checks.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository.survey import checkout_of
 
 _MODULES_OF_POOLS = (
-    "pyboinc.executor.dispatch.pool_snapshots",
-    "pyboinc.executor.dispatch.host_route",
+    "pyboinc.pools.dispatch.pool_snapshots",
+    "pyboinc.pools.dispatch.host_route",
     "pyboinc_simulator.campaign.masters.quick_pools",
 )
 """What ``pyboinc.Pool`` takes long to import.  Its own module examines the program on import."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 
-from pyboinc.executor.simulation_hooks import JOBS_OF_A_POOL
+from pyboinc.pools.simulation_hooks import JOBS_OF_A_POOL
 from pyboinc.utils.messages.formatting import shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_file
 from pyboinc_simulator.answers.lines import shape_of, words_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 
-from pyboinc.executor.simulation_hooks import JOBS_OF_A_POOL
+from pyboinc.pools.simulation_hooks import JOBS_OF_A_POOL
 from pyboinc_simulator.campaign.scenario import ORDER_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks.causes import file_collisions

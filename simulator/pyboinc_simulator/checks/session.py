@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.executor.remote.needed_settings import toml_line
+from pyboinc.pools.remote.needed_settings import toml_line
 from pyboinc_simulator.answers.compare import final_lines
 from pyboinc_simulator.answers.lines import SMALL_TOLERANCE
 from pyboinc_simulator.answers.sameness import UsersFunction

@@ -12,9 +12,9 @@ from servers.lab_site import LabSite
 from servers.served_masters import serve, stop
 
 from pyboinc.cli import host, main
-from pyboinc.lab.lab_project import AccountKeys
-from pyboinc.lab.members.access_keys import AccessKeys
-from pyboinc.server.clients.project_login import ProjectLogin, check_key
+from pyboinc.lab.clients.project_login import ProjectLogin, check_key
+from pyboinc.lab.server.lab_project import AccountKeys
+from pyboinc.lab.server.members.access_keys import AccessKeys
 
 
 @pytest.mark.parametrize(

@@ -12,14 +12,11 @@ from runs.masters import TIMEOUT, Workdir
 
 FOR_OTHER_COMPUTERS = (
     "pyboinc.backends.boinc",
-    "pyboinc.backends.lab",
     "pyboinc.backends.served",
-    "pyboinc.backends.ssh",
-    "pyboinc.executor.dispatch.host_",
-    "pyboinc.executor.in_place.",
-    "pyboinc.executor.remote.",
+    "pyboinc.pools.dispatch.host_",
+    "pyboinc.pools.in_place.",
+    "pyboinc.pools.remote.",
     "pyboinc.lab",
-    "pyboinc.server.clients",
     "pyboinc.server.scheduler",
     "pyboinc.server.web",
     "pyboinc.shipping.app_versions",
@@ -35,12 +32,12 @@ FOR_OTHER_COMPUTERS = (
 
 IN_EVERY_POOL = {
     # They watch the script from its start, before it is known where its jobs will run.
-    "pyboinc.executor.in_place.saved_sources",
-    "pyboinc.executor.in_place.temporary_paths",
+    "pyboinc.pools.in_place.saved_sources",
+    "pyboinc.pools.in_place.temporary_paths",
     # Every pool asks them at its end whether there is anything to report.
-    "pyboinc.executor.remote.refusals",
-    "pyboinc.executor.remote.results",
-    "pyboinc.executor.remote.results.placement_summary",
+    "pyboinc.pools.remote.refusals",
+    "pyboinc.pools.remote.results",
+    "pyboinc.pools.remote.results.placement_summary",
 }
 
 PRINT_MODULES_AT_EXIT = "import atexit, sys\natexit.register(lambda: print(*sys.modules))\n"
@@ -79,6 +76,14 @@ def test_local_master_loads_no_code_for_other_computers(tmp_path: Path) -> None:
     assert unneeded_modules(master) == set()
 
 
+def test_importing_pyboinc_master_does_not_load_the_engine(tmp_path: Path) -> None:
+    script = tmp_path / "script.py"
+    script.write_text(PRINT_MODULES_AT_EXIT + "from pyboinc import pyboinc_call, pyboinc_master")
+
+    engine = ("pyboinc.master.batch", "pyboinc.master.calls", "pyboinc.backends", "pyboinc.server")
+    assert [name for name in output_of(script) if name.startswith(engine)] == []
+
+
 @pytest.mark.parametrize("pool", ["ProcessPoolExecutor", "Executor"])
 def test_local_pool_loads_no_code_for_other_computers(tmp_path: Path, pool: str) -> None:
     script = tmp_path / "script.py"
@@ -101,7 +106,7 @@ from pyboinc.shipping.analysis.stdlib_shadowing import unshadowed_imports
 assert "csv" not in sys.modules
 sys.path.insert(0, "lib")
 with unshadowed_imports():
-    import pyboinc.executor.dispatch.host_route
+    import pyboinc.pools.dispatch.host_route
 assert "csv" in sys.modules
 import turtle
 """)
@@ -120,7 +125,7 @@ def settings():
     return csv.QUOTE_ALL, ssl.HAS_SNI
 
 print(key_of(settings).hex())
-import pyboinc.executor.dispatch.host_route
+import pyboinc.pools.dispatch.host_route
 print(key_of(settings).hex())
 """)
 

@@ -21,8 +21,8 @@ from runs.masters import Workdir
 
 from pyboinc import codec
 from pyboinc.config.parsers import _fire_flags
-from pyboinc.executor.remote.program.remote_function import _positional_parameters
 from pyboinc.master.outcome_handling import _check_function, wants_job
+from pyboinc.pools.remote.program.remote_function import _positional_parameters
 from pyboinc.reuse.keys.object_keys import Dependencies
 from pyboinc.reuse.variables.variable_changes import VariableTracker, changeable_variables
 from pyboinc.shipping.app_versions import bytecode

@@ -50,12 +50,12 @@ from servers.served_masters import Address, install_keys, program_files, wait_br
 from servers.served_site import free_port
 
 from pyboinc import codec
-from pyboinc.backends.lab.api_client import LabApiClient
-from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError, RejectedRequest
 from pyboinc.jobs.jobdir import locks
 from pyboinc.jobs.jobdir.paths import RELATIVE_PATHS
-from pyboinc.lab.standby import Standby
+from pyboinc.lab.backend.api_client import LabApiClient
+from pyboinc.lab.backend.membership import JoinedLab
+from pyboinc.lab.server.standby import Standby
 
 ANSWER = "The answer is 140\n"  # the sum of the squares of 0 to 7
 

@@ -12,14 +12,14 @@ from runs.masters import Workdir, finish
 from servers.lab_bench import finish_tasks, tasks_of
 from servers.lab_site import LabSite, OfficeComputer, start_master
 
-from pyboinc.backends.lab.api_client import RequestTooLarge
-from pyboinc.backends.lab.large_file_sender import LargeFileSender
 from pyboinc.errors import BackendError
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.jobs.jobdir.archive_store import ListedFiles
 from pyboinc.jobs.project.policy import STICKY_SECONDS
-from pyboinc.lab.members.large_uploads import LargeUploads
-from pyboinc.lab.members.master_requests import LargeFileUpload, StagedData
+from pyboinc.lab.backend.api_client import RequestTooLarge
+from pyboinc.lab.backend.large_file_sender import LargeFileSender
+from pyboinc.lab.server.members.large_uploads import LargeUploads
+from pyboinc.lab.server.members.master_requests import LargeFileUpload, StagedData
 from pyboinc.slave.large_files import CHUNK_BYTES, LargeFile
 
 CONTENT = bytes(range(256)) * (9 * CHUNK_BYTES // 256)

@@ -8,8 +8,8 @@ from zipfile import ZipFile
 import pytest
 from servers.package_site import files_of
 
-from pyboinc.lab.packages.requirement_resolver import resolve
-from pyboinc.lab.packages.wheel_store import WheelStore
+from pyboinc.lab.server.packages.requirement_resolver import resolve
+from pyboinc.lab.server.packages.wheel_store import WheelStore
 from pyboinc.shipping.app_versions import WINDOWS
 
 REQUIRES_PYTHON = {"helper-1": ">=3.8", "helper-2": ">=3.11.4", "helper-3": ">=3.13"}

@@ -122,7 +122,7 @@ def settings_advised_in(message: str) -> Iterator[tuple[str, object]]:
 def test_pools_advise_only_settings_that_any_script_accepts() -> None:
     """A script's own parser may reject a flag, but not a keyword of its pool or a variable."""
     paths = [
-        *(ROOT / "pyboinc/executor").rglob("*.py"),
+        *(ROOT / "pyboinc/pools").rglob("*.py"),
         ROOT / "pyboinc/shipping/archive/credential_guard.py",
     ]
     messages = [text for path in paths for text in messages_in(path) if " " in text]

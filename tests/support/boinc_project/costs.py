@@ -34,7 +34,7 @@ from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.scheduling import queue_window
 from pyboinc.backends.boinc.scheduling.stuck_jobs import StuckJobs, read_waiting_results
 from pyboinc.backends.boinc.setup.account import CreateAccount, own_computers_key
-from pyboinc.lab.real_project import RealProject
+from pyboinc.lab.server.real_project import RealProject
 from pyboinc.shipping.app_versions import AppVersion, version_xml, write_version
 
 # Rows that an index condition rejects are counted separately from those that are read.

@@ -16,7 +16,7 @@ import sys
 NAME = os.environ.get("PYBOINC_TEST_TRACER", "")
 
 LATER = {
-    "master": "pyboinc.master.functions pyboinc.server.emulated.server"
+    "master": "pyboinc.master.functions pyboinc.master.phases pyboinc.server.emulated.server"
     " pyboinc.master.reporting.failures_text inspect traceback",
     "server": "pyboinc.server.emulated.server zipfile encodings.cp437 traceback",
     "keeper": "pyboinc.worker.keeper shutil",

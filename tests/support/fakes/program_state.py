@@ -18,7 +18,7 @@ STATE = {
         "_argv_after_stripping",
     ),
     "pyboinc.config.program_flags": ("observed_flags",),
-    "pyboinc.executor.dispatch.session": ("_sessions",),
+    "pyboinc.pools.dispatch.session": ("_sessions",),
     "pyboinc.master.batch": ("_runs_with_fresh", "_runs_aware_of_wrong_outputs"),
     "pyboinc.master.exits": ("_earlier_hook", "_shown_errors"),
     "pyboinc.utils.messages.log": ("_replacements",),

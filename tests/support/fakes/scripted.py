@@ -23,7 +23,7 @@ from pyboinc import backends, codec, pyboinc_call
 from pyboinc.backends import Attempt, Counts, Failure, failure_to_bytes, finding
 from pyboinc.config import Settings
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.master import exits, functions
+from pyboinc.master import exits, functions, phases
 from pyboinc.master.caller import Caller, find_caller
 from pyboinc.reuse.program_files import PROGRAM_FILES
 from pyboinc.reuse.runs import conditions, current
@@ -154,10 +154,10 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(sys, "argv", ["app_master.py"])
     monkeypatch.setattr(sys, "excepthook", sys.__excepthook__)
     monkeypatch.setattr(exits, "_earlier_hook", [])
-    monkeypatch.setattr(functions, "_masters", {})
+    monkeypatch.setattr(phases, "_masters", {})
     monkeypatch.setattr(current, "_runs", {})
     monkeypatch.delattr(sys, "last_value", raising=False)  # pytest sets it when a test fails
-    monkeypatch.setattr(functions, "find_caller", _caller)
+    monkeypatch.setattr(phases, "find_caller", _caller)
     PROGRAM_FILES.forget()  # forget the files that earlier tests in this process have written
     monkeypatch.setattr(PROGRAM_FILES, "is_recording", True)
     # Do not count the test modules as part of the program when runs are compared.
@@ -192,8 +192,8 @@ def _caller() -> Caller:
 
 def forget() -> None:
     """Close the masters of this process and clear their state, as if the process had ended."""
-    while functions._masters:
-        functions._masters.popitem()[1].directory.close()
+    while phases._masters:
+        phases._masters.popitem()[1].directory.close()
     for job_directory in list(current._runs):
         current.end_run(job_directory)
     PROGRAM_FILES.forget()

@@ -49,7 +49,7 @@ WARM = (
     "shipping.archive.packing backends.boinc.backend backends.local server.emulated.server "
     "cli.cancel cli.clean cli.config cli.doctor cli.errors "
     "cli.init cli.replay.job_replay cli.rerun cli.run cli.status master.exits "
-    "executor.dispatch.host_route executor.dispatch.session master.functions "
+    "pools.dispatch.host_route pools.dispatch.session master.functions master.phases "
     "slave.volunteer worker.worker "
     "master.reporting.progress master.reporting.terminal_bar server.serve.server"
 )
@@ -66,7 +66,7 @@ _warm_modules: set[str] = set()
 def make_ready() -> None:
     """Prepare this process for forking masters: import their modules and install test hooks."""
     import pyboinc
-    from pyboinc.master import exits, functions
+    from pyboinc.master import exits, phases
     from pyboinc.shipping.app_versions import bytecode, slave_half
     from pyboinc.worker import processes
 
@@ -80,7 +80,7 @@ def make_ready() -> None:
     bytecode.replace_with_pyc(slave_half.source_files())
     with suppress(ImportError):
         import pymysql  # noqa: F401  # masters on a BOINC project import it
-    assert not functions._masters and not exits._earlier_hook
+    assert not phases._masters and not exits._earlier_hook
     processes.start_python = _starting(processes.start_python)
     # The hooks come first, as with PYTHONPATH, because Debian's Python has its own sitecustomize.
     _search_path[:] = sys.path if str(HOOKS) in sys.path else [str(HOOKS), *sys.path]

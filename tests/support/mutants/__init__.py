@@ -105,14 +105,14 @@ TARGETS = {
         ),
     ),
     "cache": Target(
-        files=("pyboinc/executor/cache/**/*.py",),
-        quick=("tests/unit/executor/cache/test_*.py",),
-        slow=("tests/programs/executor/cache/test_*.py",),
+        files=("pyboinc/pools/cache/**/*.py",),
+        quick=("tests/unit/pools/cache/test_*.py",),
+        slow=("tests/programs/pools/cache/test_*.py",),
     ),
     "remote": Target(
-        files=("pyboinc/executor/remote/**/*.py",),
-        quick=("tests/unit/executor/remote/**/test_*.py",),
-        slow=("tests/programs/executor/remote/**/test_*.py",),
+        files=("pyboinc/pools/remote/**/*.py",),
+        quick=("tests/unit/pools/remote/**/test_*.py",),
+        slow=("tests/programs/pools/remote/**/test_*.py",),
     ),
     "checks": Target(
         files=("simulator/pyboinc_simulator/checks/**/*.py",),

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from unittest.mock import Mock
 
-from pyboinc.executor.remote.program.call_encoder import CallEncoder, EncodedCall
-from pyboinc.executor.remote.program.separate_values import ValueEncoder, with_parts
-from pyboinc.executor.value_store import ValueStore
-from pyboinc.executor.variable_pickler import pickle_with_variables
+from pyboinc.pools.remote.program.call_encoder import CallEncoder, EncodedCall
+from pyboinc.pools.remote.program.separate_values import ValueEncoder, with_parts
+from pyboinc.pools.value_store import ValueStore
+from pyboinc.pools.variable_pickler import pickle_with_variables
 from pyboinc.reuse.keys.object_keys import Dependencies
 from pyboinc.slave.calls import SIGNED_DIGESTS_FILE
 from pyboinc.slave.calls.by_value import VariableReader

@@ -9,17 +9,17 @@ from types import SimpleNamespace
 
 from runs.masters import Workdir
 
-from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.newer_files import NewerFiles
-from pyboinc.executor.remote.needs import Needs
-from pyboinc.executor.remote.observation import Observation
-from pyboinc.executor.remote.packing.requirements import Requirements
-from pyboinc.executor.remote.results.received_file import ReceivedFile
-from pyboinc.executor.remote.results.returned_files import ReturnedFiles
-from pyboinc.executor.remote.results.sent_jobs import SentJob
-from pyboinc.executor.remote.results.trial_records import TrialRecord
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.pools.job_output import unpack_output
+from pyboinc.pools.newer_files import NewerFiles
+from pyboinc.pools.remote.needs import Needs
+from pyboinc.pools.remote.observation import Observation
+from pyboinc.pools.remote.packing.requirements import Requirements
+from pyboinc.pools.remote.results.received_file import ReceivedFile
+from pyboinc.pools.remote.results.returned_files import ReturnedFiles
+from pyboinc.pools.remote.results.sent_jobs import SentJob
+from pyboinc.pools.remote.results.trial_records import TrialRecord
+from pyboinc.pools.returned_paths import RETURNED_PATHS
 from pyboinc.reuse.runs.history import RunHistory
 from pyboinc.shipping.analysis.send_policy import SendRules
 from pyboinc.slave.calls.job_options import JobOptions

@@ -18,7 +18,8 @@ from runs.masters import TIMEOUT, Workdir
 
 LAUNCHER = """
 import json, os, sys, traceback
-import pyboinc.master.functions, pyboinc.cli.run, pyboinc.cli.clean, pyboinc.cli.cancel
+import pyboinc.master.functions, pyboinc.master.phases
+import pyboinc.cli.run, pyboinc.cli.clean, pyboinc.cli.cancel
 import pyboinc.cli.rerun
 import pyboinc.cli.status, pyboinc.cli.errors, pyboinc.server.batch_database.store
 from pyboinc.cli import main

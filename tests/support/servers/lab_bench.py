@@ -17,15 +17,15 @@ from job_hosts.fake_client import FakeClient
 
 from pyboinc.config.limits import Limits
 from pyboinc.jobs.jobdir import RunRecord
-from pyboinc.lab.admin import administration
-from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.hosted_batch import Hosting
-from pyboinc.lab.hosts import attachments, computers
-from pyboinc.lab.hosts.account_manager import Schedule
-from pyboinc.lab.lab_batch import LabBatch
-from pyboinc.lab.lab_project import LabProject
-from pyboinc.lab.monitoring import monitor, status
-from pyboinc.lab.scheduler import LabScheduler
+from pyboinc.lab.server.admin import administration
+from pyboinc.lab.server.batch_manager import BatchManager
+from pyboinc.lab.server.hosted_batch import Hosting
+from pyboinc.lab.server.hosts import attachments, computers
+from pyboinc.lab.server.hosts.account_manager import Schedule
+from pyboinc.lab.server.lab_batch import LabBatch
+from pyboinc.lab.server.lab_project import LabProject
+from pyboinc.lab.server.monitoring import monitor, status
+from pyboinc.lab.server.scheduler import LabScheduler
 from pyboinc.server.addresses import Address
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.scheduler.protocol.scheduler_reply import SchedulerReply, write_reply

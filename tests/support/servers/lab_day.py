@@ -12,10 +12,10 @@ from unittest.mock import Mock
 import pytest
 from job_hosts.fake_client import FakeClient
 
-from pyboinc.lab import lab_batch
-from pyboinc.lab.members.access_keys import AccessKeys, KeyOwner
-from pyboinc.lab.monitoring import overview
-from pyboinc.lab.monitoring.dashboard import dashboard
+from pyboinc.lab.server import lab_batch
+from pyboinc.lab.server.members.access_keys import AccessKeys, KeyOwner
+from pyboinc.lab.server.monitoring import overview
+from pyboinc.lab.server.monitoring.dashboard import dashboard
 from servers.lab_bench import LabBench
 from servers.served_masters import square
 

@@ -26,7 +26,7 @@ from job_hosts.fake_client import FakeClient, element_text
 from launching.starter import Process
 from runs.masters import Run, Workdir, finish
 
-from pyboinc.lab.members.access_keys import AccessKeys
+from pyboinc.lab.server.members.access_keys import AccessKeys
 from servers.served_masters import Address, install_keys, program_files, square, wait_briefly
 
 LAB = (sys.executable, "-m", "pyboinc", "lab")

@@ -6,8 +6,8 @@ import json
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.jobs.jobdir.spool import as_line, checksum
+from pyboinc.lab.backend.api_client import PROTOCOL
 from pyboinc.shipping.archive.zip_writer import uncompressed_zip
 
 CODE = uncompressed_zip({"app_slave.py": b"pass\n"})

@@ -16,13 +16,13 @@ from typing import Any
 import pytest
 from job_hosts import pythons
 
-from pyboinc.backends.lab import package_sender
-from pyboinc.backends.lab.package_sender import PackageSender
-from pyboinc.lab.lab_batch import LabBatch
-from pyboinc.lab.members.master_requests import Packages
-from pyboinc.lab.packages import wheel_store
-from pyboinc.lab.packages.program_packages import ProgramPackages
-from pyboinc.lab.packages.version_builder import VersionBuilder
+from pyboinc.lab.backend import package_sender
+from pyboinc.lab.backend.package_sender import PackageSender
+from pyboinc.lab.server.lab_batch import LabBatch
+from pyboinc.lab.server.members.master_requests import Packages
+from pyboinc.lab.server.packages import wheel_store
+from pyboinc.lab.server.packages.program_packages import ProgramPackages
+from pyboinc.lab.server.packages.version_builder import VersionBuilder
 from pyboinc.server.web.schemas import validate
 from pyboinc.shipping.app_versions import WINDOWS
 from pyboinc.shipping.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION

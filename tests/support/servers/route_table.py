@@ -17,9 +17,9 @@ from urllib.parse import urlsplit
 from job_hosts.fake_client import FakeClient
 from source import SUPPORT
 
-from pyboinc.backends.lab.api_client import PROTOCOL
 from pyboinc.jobs.jobdir.paths import JobPaths
-from pyboinc.lab.members.access_keys import AccessKeys
+from pyboinc.lab.backend.api_client import PROTOCOL
+from pyboinc.lab.server.members.access_keys import AccessKeys
 from servers.lab_site import (
     MASTER_COMMAND,
     REQUEST,

@@ -43,7 +43,7 @@ def package_of(name: str) -> str:
 
 
 OWN_PACKAGES = ("pyboinc", "pyboinc_simulator")
-POOLS = ("pyboinc.executor", "pyboinc.slave.calls")
+POOLS = ("pyboinc.pools", "pyboinc.slave.calls")
 
 
 def own_imports(module: Module) -> Iterator[tuple[str, int]]:

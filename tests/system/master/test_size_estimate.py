@@ -23,10 +23,10 @@ from pyboinc import config
 from pyboinc.backends import Attempt
 from pyboinc.config.limits import Limits, estimate_fpops
 from pyboinc.errors import BackendError
-from pyboinc.executor.job_sizes import CallTime, JobSizes
 from pyboinc.jobs.backend_api.hosts import LAB, VOLUNTEERS, Hosts
 from pyboinc.jobs.jobdir import JobDirectory
 from pyboinc.master.size_estimate import SizeEstimator
+from pyboinc.pools.job_sizes import CallTime, JobSizes
 from pyboinc.server.batch_database.store import Store
 from pyboinc.server.scheduler.protocol.scheduler_reply import FLOPS
 

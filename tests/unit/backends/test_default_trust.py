@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from pyboinc import config
-from pyboinc.backends.lab import LabBackend
-from pyboinc.backends.lab.api_client import LabApiClient
 from pyboinc.backends.local import LocalBackend
 from pyboinc.cli import join
 from pyboinc.jobs.jobdir import JobDirectory
+from pyboinc.lab.backend import LabBackend
+from pyboinc.lab.backend.api_client import LabApiClient
 
 
 def hosts_of(backend, path, **settings):

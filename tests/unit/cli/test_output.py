@@ -17,7 +17,7 @@ import pytest
 from runs.cli_apps import wait_for
 
 from pyboinc.cli.output import _new_lines
-from pyboinc.executor import pickles
+from pyboinc.pools import pickles
 from pyboinc.shipping.validation.job_formats import format_of
 from pyboinc.utils.messages.formatting import without_overwritten
 

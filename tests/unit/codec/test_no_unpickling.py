@@ -54,7 +54,7 @@ ALLOWED = {
         )
         for file in ("pool_recording", "quick_pools")
     },
-    ("pyboinc/executor/in_place/worker.py", "pickle.load"): (
+    ("pyboinc/pools/in_place/worker.py", "pickle.load"): (
         "the program's own state, from a private file that a signed permit names"
     ),
     ("examples/asteroid_search/app_slave.py", "numpy.load"): (
@@ -70,14 +70,14 @@ ALLOWED = {
         for name in ("FallbackToBackend", "ParallelBackendBase", "ThreadingBackend")
     },
     **{
-        ("pyboinc/executor/pickles.py", use): (
+        ("pyboinc/pools/pickles.py", use): (
             "between a program and its jobs on this computer; what comes back has a seal, and only "
             "this user can read its key"
         )
-        for use in ("marshal.loads", "numpy.*", "pickle.loads", "pickle.Unpickler")
+        for use in ("marshal.loads", "numpy.*", "pickle.Unpickler")
     },
     **{
-        (f"pyboinc/executor/{file}.py", f"multiprocessing.{name}"): (
+        (f"pyboinc/pools/{file}.py", f"multiprocessing.{name}"): (
             "between a program and its own workers, over pipes that nobody else has"
         )
         for file, names in {
@@ -115,20 +115,14 @@ ALLOWED = {
     ("simulator/pyboinc_simulator/campaign/masters/result_timeouts.py", "multiprocessing.*"): (
         "only changes the timeouts of a pool's result objects"
     ),
-    ("pyboinc/executor/local/finished_calls.py", "pickle.load"): (
-        "what the program's own workers have saved in a directory that only this user can write to"
-    ),
-    ("pyboinc/executor/local/finished_calls.py", "pickle.loads"): (
-        "the same, in the format whose records have checksums"
-    ),
-    ("pyboinc/executor/dispatch/session.py", "multiprocessing.*"): "only registers an exit handler",
+    ("pyboinc/pools/dispatch/session.py", "multiprocessing.*"): "only registers an exit handler",
     ("benchmarks/programs/maps_of_pools.py", "multiprocessing.Pool"): (
         "the other side of the comparison, on the benchmark's own numbers"
     ),
-    ("pyboinc/executor/local/fresh_import.py", "pickle.load"): (
+    ("pyboinc/pools/local/fresh_import.py", "pickle.load"): (
         "what a program tells the process that it has started to do its jobs, through a pipe"
     ),
-    ("pyboinc/executor/local/spawning/program_import.py", "pickle.loads"): (
+    ("pyboinc/pools/local/spawning/program_import.py", "pickle.loads"): (
         "the same, as that process passes it on to its workers"
     ),
     ("simulator/pyboinc_simulator/campaign/masters/fork_server.py", "marshal.loads"): (
@@ -143,10 +137,10 @@ ALLOWED = {
     ("pyboinc/slave/random_generators.py", "torch.*"): (
         "torch.Generator() alone, which reads no bytes"
     ),
-    ("pyboinc/executor/remote/results/host_pickles.py", "pickle.Unpickler"): (
+    ("pyboinc/pools/remote/results/host_pickles.py", "pickle.Unpickler"): (
         "only with trust_results, from private hosts, and in the user's own program"
     ),
-    ("pyboinc/executor/remote/program/separate_values.py", "numpy.*"): "only looks up a class",
+    ("pyboinc/pools/remote/program/separate_values.py", "numpy.*"): "only looks up a class",
     ("pyboinc/slave/calls/job_values.py", "numpy.load"): "with allow_pickle=False",
     ("benchmarks/programs/shared_array.py", "multiprocessing.Pool"): (
         "the other side of the comparison, on the benchmark's own numbers"

@@ -26,8 +26,9 @@ from pyboinc import process_hooks
 PARENTS_OF_ORDERED_FOLDERS = (
     "pyboinc",
     "pyboinc.backends",
-    "pyboinc.executor",
+    "pyboinc.pools",
     "pyboinc.jobs",
+    "pyboinc.lab",
     "pyboinc.server",
     "pyboinc.shipping",
     "pyboinc.utils",
@@ -37,6 +38,7 @@ PARENTS_OF_ORDERED_FOLDERS = (
 
 ABOVE_THE_CORE = (
     *POOLS,
+    "pyboinc.lab",
     "pyboinc.public_names",
     "pyboinc.cli",
     "pyboinc.stored_results",
@@ -78,7 +80,7 @@ def test_masters_and_pools_import_no_particular_backend() -> None:
     violations = [
         f"{module.name}, line {line}: {name}"
         for module in MODULES
-        if module.name.startswith(("pyboinc.master", "pyboinc.executor", "pyboinc.reuse"))
+        if module.name.startswith(("pyboinc.master", "pyboinc.pools", "pyboinc.reuse"))
         for name, line in own_imports(module)
         if name.startswith(particular) and name not in general
     ]
@@ -92,19 +94,21 @@ def test_pools_compare_no_backends_name() -> None:
     assert [each.name for each in pools if comparison.search(each.path.read_text("utf-8"))] == []
 
 
-def test_core_does_not_import_the_pools() -> None:
+@pytest.mark.parametrize("part", [POOLS, "pyboinc.lab"])
+def test_core_imports_neither_the_pools_nor_the_lab(part) -> None:
     importing = [
         module.name
         for module in CORE
-        if any(name.startswith(POOLS) for name, _ in own_imports(module))
+        if any(name.startswith(part) for name, _ in own_imports(module))
     ]
     assert importing == []
 
 
 def test_core_looks_up_no_module_of_the_pools() -> None:
     """A name given to ``sys.modules`` or ``import_module`` would get around the layers."""
-    quoted_name = re.compile(r"""["'][\w.{}]*(\bexecutor\.|\.executor\b|(slave|})\.calls\b)""")
-    assert [each.name for each in CORE if quoted_name.search(each.path.read_text("utf-8"))] == []
+    quoted_name = re.compile(r"""["'][\w.{}]*(\bpools\.\w|\.pools\b|(slave|})\.calls\b)""")
+    naming = [each.name for each in CORE if quoted_name.search(each.path.read_text("utf-8"))]
+    assert naming == ["pyboinc.reuse.keys.object_keys"]  # it only translates them, for stored keys
 
 
 def test_there_are_no_import_cycles() -> None:

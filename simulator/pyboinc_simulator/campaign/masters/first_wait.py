@@ -29,7 +29,7 @@ def exit_at_first_wait(send_report: Callable[[], None]) -> None:
     blocked_polls = 0
 
     def has_stopped_calling(jobs: int) -> bool:
-        from pyboinc.executor.dispatch.inbox import are_all_threads_blocked  # only for pools
+        from pyboinc.pools.dispatch.inbox import are_all_threads_blocked  # only for pools
 
         nonlocal jobs_seen, idle_polls, blocked_polls
         idle_polls = idle_polls + 1 if jobs == jobs_seen else 0

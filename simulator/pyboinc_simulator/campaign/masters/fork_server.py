@@ -52,6 +52,7 @@ _MAX_DESCRIPTORS = 6
 _MASTER_FLAG = "--master"
 _MODULES_OF_MASTERS = (
     "pyboinc.master.functions",
+    "pyboinc.master.phases",
     "pyboinc.backends.simulated",
     "pyboinc.shipping.app_versions",
     "pyboinc.codec.picklers",
@@ -85,7 +86,7 @@ def _preload(modules: Sequence[str]) -> None:
     for name in added:  # restore the user's environment
         del os.environ[name]
     imported_sources()  # each master asks which modules are the user's, and that is cached
-    if "pyboinc.executor.dispatch.pool_snapshots" in modules:
+    if "pyboinc.pools.dispatch.pool_snapshots" in modules:
         # Each pool needs these hashes, which are cached.
         for name in filter(is_installed_package, list(sys.modules)):
             hash_of_package(name)

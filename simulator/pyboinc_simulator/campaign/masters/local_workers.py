@@ -10,7 +10,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from pyboinc.executor import simulation_hooks
+from pyboinc.pools import simulation_hooks
 
 
 class LocalWorkers(StrEnum):
@@ -38,7 +38,7 @@ def changed_variables(log: Path) -> list[str]:
 def _log_changed_variables(log: Path) -> None:
     """Have each worker take a fingerprint of each variable before and after each call."""
     # Other masters need not load the pools.
-    from pyboinc.executor.program_calls import split_callable
+    from pyboinc.pools.program_calls import split_callable
     from pyboinc_simulator.campaign.masters.worker_variables import WorkerVariables
 
     variables = WorkerVariables()

@@ -26,9 +26,9 @@ from typing import Any, NamedTuple
 import pyboinc
 from pyboinc import file_events, process_hooks
 from pyboinc.errors import PyboincError
-from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.file_events import FileEvent
 from pyboinc.jobs.jobdir.paths import is_in_state_directory
+from pyboinc.pools.exceptions import SlaveTraceback
 from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.campaign.masters.master_writes import MasterWrites
 from pyboinc_simulator.campaign.masters.result_timeouts import ResultTimeouts

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pyboinc import process_hooks
-from pyboinc.executor.program_calls import Arguments, PoolCall, split_callable
 from pyboinc.file_events import is_within
+from pyboinc.pools.program_calls import Arguments, PoolCall, split_callable
 from pyboinc.reuse.keys.function_keys import function_name
 from pyboinc.reuse.keys.object_keys import key_of
 from pyboinc_simulator.repository.view import View

@@ -11,15 +11,15 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.remote.function_context import FunctionContext
-from pyboinc.executor.remote.needed_settings import include_patterns, output_patterns
-from pyboinc.executor.remote.packing.environment import inherited_variables, may_be_secret
-from pyboinc.executor.remote.packing.requirements import environment_of, variables_matching
-from pyboinc.executor.remote.program.remote_function import RemoteCall
-from pyboinc.executor.remote.results.sent_jobs import SentJob
 from pyboinc.file_events import is_within
 from pyboinc.jobs.backend_api.hosts import THIS_COMPUTER
+from pyboinc.pools.job_output import JobOutput
+from pyboinc.pools.remote.function_context import FunctionContext
+from pyboinc.pools.remote.needed_settings import include_patterns, output_patterns
+from pyboinc.pools.remote.packing.environment import inherited_variables, may_be_secret
+from pyboinc.pools.remote.packing.requirements import environment_of, variables_matching
+from pyboinc.pools.remote.program.remote_function import RemoteCall
+from pyboinc.pools.remote.results.sent_jobs import SentJob
 from pyboinc.shipping.analysis.send_policy import RequestedBy
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 from pyboinc_simulator.probes.uses import logged_uses

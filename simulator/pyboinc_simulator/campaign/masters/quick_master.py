@@ -28,7 +28,7 @@ from pyboinc.codec.output_files import split
 from pyboinc.errors import JobsFailed
 from pyboinc.jobs.backend_api import Attempt, Failure, Job, failure_from_bytes
 from pyboinc.jobs.jobdir import JobDirectory
-from pyboinc.master import functions, program_runner
+from pyboinc.master import phases, program_runner
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.outcome_handling import Handler, wants_job
@@ -71,7 +71,7 @@ class QuickStart(NamedTuple):
 
 def install(channel: Channel, scenario: Scenario, start: QuickStart, is_killed: bool) -> None:
     """Replace the engine in this process.  *is_killed* says that a restart will follow."""
-    vars(functions)["Master"] = partial(QuickMaster, channel, scenario, start.modules, is_killed)
+    vars(phases)["Master"] = partial(QuickMaster, channel, scenario, start.modules, is_killed)
     # These would parse the program and scan all modules, which takes as long as a small run.
     vars(program_runner)["package_name_of"] = lambda *_: start.package
     for module in program_runner, run_start:

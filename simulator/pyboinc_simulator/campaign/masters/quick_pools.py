@@ -21,12 +21,12 @@ from typing import Any
 
 from pyboinc import system
 from pyboinc.errors import JobsFailed
-from pyboinc.executor.dispatch import pool_snapshots, session
-from pyboinc.executor.dispatch.inbox import Submission, is_program_blocked
-from pyboinc.executor.in_place import saved_sources
-from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
-from pyboinc.executor.local.workers import WorkerOptions
-from pyboinc.executor.program_calls import Arguments, PoolCall
+from pyboinc.pools.dispatch import pool_snapshots, session
+from pyboinc.pools.dispatch.inbox import Submission, is_program_blocked
+from pyboinc.pools.in_place import saved_sources
+from pyboinc.pools.local.program_copy import MASTER_THREAD_NAME
+from pyboinc.pools.local.workers import WorkerOptions
+from pyboinc.pools.program_calls import Arguments, PoolCall
 from pyboinc.reuse.keys.function_keys import function_name
 from pyboinc.utils.filesystem.disk import crash_point
 from pyboinc.worker.channel import Channel

@@ -272,7 +272,7 @@ def _is_within(timeout: object, seconds: float) -> bool:
 
 
 def _is_pyboinc_pool(pool: object) -> bool:
-    module = sys.modules.get("pyboinc.executor.pool")
+    module = sys.modules.get("pyboinc.pools.pool")
     return module is not None and isinstance(pool, module.Pool)
 
 

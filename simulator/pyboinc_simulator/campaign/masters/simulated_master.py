@@ -29,12 +29,12 @@ from typing import Any, NamedTuple
 
 from pyboinc import process_hooks
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor import simulation_hooks
 from pyboinc.file_events import is_within
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.master.program_lookup import Program
 from pyboinc.master.program_runner import run_program
 from pyboinc.master.reporting import slave_reports
+from pyboinc.pools import simulation_hooks
 from pyboinc.utils.filesystem import disk
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign import shared_large_files
@@ -215,7 +215,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     exit_code: object = None
     try:
         run_program(program, arguments, start.flags)
-        if executor_sessions := sys.modules.get("pyboinc.executor.dispatch.session"):
+        if executor_sessions := sys.modules.get("pyboinc.pools.dispatch.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
         observer.has_returned = True
     except SystemExit as exit_:

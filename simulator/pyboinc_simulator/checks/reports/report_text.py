@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from itertools import groupby
 
-from pyboinc.executor.remote.needed_settings import toml_line
+from pyboinc.pools.remote.needed_settings import toml_line
 from pyboinc.utils.messages.formatting import excerpt_line, pluralize, printable_line
 from pyboinc_simulator.checks import failed_job
 from pyboinc_simulator.checks.findings import CheckResult, CheckStatus, Finding, Severity

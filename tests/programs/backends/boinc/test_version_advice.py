@@ -19,9 +19,9 @@ from boinc_project.project_directory import cached_key, config_of
 
 from pyboinc.backends.boinc.configuration.app_versions import advise_new_version
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.lab import LabBackend
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobs.jobdir.archive_store import ListedFiles
+from pyboinc.lab.backend import LabBackend
 from pyboinc.shipping.app_versions import (
     AppVersion,
     bundled_requirements,

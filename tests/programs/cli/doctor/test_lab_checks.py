@@ -11,9 +11,9 @@ from servers.lab_site import LabSite
 from servers.reverse_proxy import Proxy
 from servers.served_site import free_port
 
-from pyboinc.backends.lab.api_client import LabApiClient, LabUnreachable, Message
-from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.errors import BackendError
+from pyboinc.lab.backend.api_client import LabApiClient, LabUnreachable, Message
+from pyboinc.lab.backend.membership import JoinedLab, save_membership
 
 URL = "http://lab.test/"
 CAN_CHECK = {"max_checked_bytes": 10**9, "forwards": False}

@@ -14,7 +14,7 @@ import pytest
 from runs.masters import TIMEOUT, Workdir, waits_for_a_lock
 from servers.served_masters import command_lines, install_keys
 
-from pyboinc.server.clients.client_files import ClientVersion
+from pyboinc.server.client_files import ClientVersion
 from pyboinc.server.serve.client_supervisor import Client, gpu_variables
 
 FAKE_CLIENT = """#!/bin/sh

@@ -30,8 +30,8 @@ from simulations.planted_bugs import (
 )
 
 from pyboinc import config
-from pyboinc.executor.job_sizes import JobSizes
 from pyboinc.jobs.backend_api.hosts import SIMULATED
+from pyboinc.pools.job_sizes import JobSizes
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ _system = os.uname()
 os.uname = lambda: os.uname_result((_system.sysname, "laptop", *_system[2:]))
 
 if "RELEASED_WAITING" in os.environ:
-    from pyboinc.backends.lab import api_client
+    from pyboinc.lab.backend import api_client
 
     class ObservedExchange(api_client._Exchange):
         def __init__(self, url, path, *rest):

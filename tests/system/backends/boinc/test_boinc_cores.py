@@ -19,7 +19,7 @@ from servers.contract import BoincHarness
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
 from pyboinc.errors import ConfigurationError
-from pyboinc.lab.real_project import RealProject
+from pyboinc.lab.server.real_project import RealProject
 
 SubmitBatch = Callable[..., BoincHarness]
 

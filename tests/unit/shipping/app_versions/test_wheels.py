@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import packaging.version  # noqa: F401  # for the test that empties sys.path
 import pytest
 
-from pyboinc.lab.packages.wheel_store import WheelStore
+from pyboinc.lab.server.packages.wheel_store import WheelStore
 from pyboinc.shipping.app_versions import wheels
 from pyboinc.shipping.app_versions.bytecode import add_pycache
 from pyboinc.shipping.app_versions.runtimes import TARGETS, RuntimeTarball

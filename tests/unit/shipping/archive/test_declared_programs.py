@@ -8,7 +8,7 @@ import pytest
 from runs.installed_programs import install_program, record_package
 
 from pyboinc.config import readers
-from pyboinc.executor.variable_pickler import _encode_variable
+from pyboinc.pools.variable_pickler import _encode_variable
 from pyboinc.shipping.archive.declared_programs import DeclaredPrograms
 from pyboinc.slave.needed_programs import NeededPrograms
 from pyboinc.slave.portable_paths import decode_path, encode_program

@@ -15,8 +15,8 @@ from pyboinc_simulator.repository.view import View
 from pyfakefs.fake_filesystem import FakeFilesystem, OSType
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.lab.admin.backup import back_up
-from pyboinc.lab.members.access_keys import AccessKeys, KeyOwner
+from pyboinc.lab.server.admin.backup import back_up
+from pyboinc.lab.server.members.access_keys import AccessKeys, KeyOwner
 from pyboinc.shipping.analysis.include_patterns import IncludedFiles
 from pyboinc.shipping.analysis.send_policy import is_secret
 from pyboinc.shipping.archive.packing import pack

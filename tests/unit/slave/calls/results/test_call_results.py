@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.remote.results.host_pickles import load_pickles
+from pyboinc.pools.job_output import unpack_output
+from pyboinc.pools.remote.results.host_pickles import load_pickles
 from pyboinc.slave.calls.results.call_results import CallResults
 
 
