@@ -331,8 +331,7 @@ class ClientInstance(Instance):
 
     def _write_trickle_up(self, message: bytes) -> None:
         with self.task.critical:
-            write_bytes(f"{self.slot}/{TRICKLE_UP}", message)
-            self.task.report_trickle_up()
+            self.task.send_trickle_up(message)
 
     def _write_checkpoint(self, checkpoint: bytes) -> None:
         def write() -> None:

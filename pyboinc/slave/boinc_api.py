@@ -27,6 +27,7 @@ from pyboinc.errors import SlaveError
 from pyboinc.slave import memory_use, status_reports
 from pyboinc.slave.current_call import describe_crash
 from pyboinc.slave.files import FRACTION_DONE, TRICKLE_UP, read_bytes, write_bytes
+from pyboinc.slave.group_format import INPUTS_FILE
 from pyboinc.slave.seal import MAX_SEALED_BYTES, MAX_STDERR_BYTES, SEALED_OUTPUT, Seal
 from pyboinc.system.task import ProcessGroup, task_system
 
@@ -42,6 +43,9 @@ TEMPORARY_EXIT_FILE = "boinc_temporary_exit"
 LOCK_FILE = "boinc_lockfile"
 STDERR_FILE = "stderr.txt"
 TRICKLED_FILE = "pyboinc_trickled"  # our own: the task has sent a trickle-up message
+FOLLOWER_FILE = "pyboinc..follower"  # our own: the job is a follower (``group_format.py``)
+JOB_FINISHED_FILE = "pyboinc..finished"
+"""In a group, this takes the place of FINISHED_FILE, after which a client soon aborts the task."""
 UPLOAD_REQUEST_PREFIX = "boinc_ufr_"  # followed by the name of an output file in the slot
 
 EXIT_ABORTED = 194  # BOINC's EXIT_ABORTED_BY_CLIENT
@@ -92,6 +96,7 @@ _PROJECT_FILE_PATTERN = re.compile(
 _ALMOST_DONE = 0.999999999
 
 _NEW_TRICKLE = "<have_new_trickle_up/>\n"
+_NEW_UPLOAD = "<have_new_upload_file/>\n"
 _MAX_UNDELIVERED_OF_TASK = 2  # one may be on its way
 _MAX_UNDELIVERED_TRICKLES = 200  # they all go into one request, whose size is limited
 
@@ -118,6 +123,10 @@ def resolve(name: str) -> str:
             f"{link.group(1)!r}, which is not in the project's directory"
         )
     return os.path.join(os.path.dirname(name), os.fsdecode(link.group(1)))
+
+
+def has_group(slot: str) -> bool:
+    return os.path.exists(os.path.join(slot, INPUTS_FILE))
 
 
 def supervise_child(slot: str) -> None:
@@ -345,6 +354,15 @@ class Task:
             text += f"<fraction_done>{min(self.fraction_done, _ALMOST_DONE):.9e}</fraction_done>\n"
         self._channels.send("app_status", text, overwrite)
 
+    def send_trickle_up(self, message: bytes) -> None:
+        """Have the client send the job's *message* to the project's server."""
+        if os.path.exists(os.path.join(self.slot, FOLLOWER_FILE)):
+            # The client would send it in the leader's name, so it goes with the job's outcome.
+            write_bytes(os.path.join(self.slot, TRICKLED_FILE), message)
+            return
+        write_bytes(os.path.join(self.slot, TRICKLE_UP), message)
+        self.report_trickle_up()
+
     def report_trickle_up(self) -> None:
         """Tell the client that the slot holds a trickle-up message for the project's server."""
         # The message must reach the server before the job's outcome does.  A file says so, because
@@ -362,7 +380,8 @@ class Task:
     def _may_send_status(self) -> bool:
         """A client keeps all messages until its server is back, however many they are."""
         undelivered = self.count_undelivered_trickles(self.init_data["result_name"])
-        return undelivered < _MAX_UNDELIVERED_OF_TASK and not self.is_orphan()
+        is_free = self._channels is not None and not self._channels.has_unread("trickle_up")
+        return is_free and undelivered < _MAX_UNDELIVERED_OF_TASK and not self.is_orphan()
 
     def _send_own_trickle(self, variety: str, text: bytes, request: str = "") -> bool:
         """Send a message of PyBOINC's, along with another *request* to the client.
@@ -499,7 +518,7 @@ class Task:
         """
         self.critical.enter()
         self.report_status(overwrite=True)
-        self._write_file(FINISHED_FILE, "0\n")
+        self._write_file(JOB_FINISHED_FILE if has_group(self.slot) else FINISHED_FILE, "0\n")
 
     def finish_successfully(self) -> None:
         """Like :meth:`finish`, for a slave that has returned an output and ended without an error.
@@ -520,14 +539,14 @@ class Task:
             return
         output = self.resolve("out")
         try:
-            seal = Seal(self._end_of_stderr(), time.monotonic() - self._started_at, self.cpu_time())
+            seal = Seal(self.end_of_stderr(), time.monotonic() - self._started_at, self.cpu_time())
             if os.path.getsize(output) + len(seal) <= MAX_SEALED_BYTES:
                 write_bytes(sealed, read_bytes(output) + seal.to_bytes())
                 os.unlink(output)
         except OSError:
             pass  # for example a full disk; the ordinary output is intact, and counts when reported
 
-    def _end_of_stderr(self) -> bytes:
+    def end_of_stderr(self) -> bytes:
         with open(os.path.join(self.slot, STDERR_FILE), "rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_STDERR_BYTES))
             return file.read(MAX_STDERR_BYTES)
@@ -543,7 +562,7 @@ class Task:
         client itself reports an error.
         """
         if status == 0:
-            self._request_upload()
+            self._upload_sealed_output()
             return 0  # the child has already reported success
         with self.critical:
             try:
@@ -562,20 +581,27 @@ class Task:
                 return status & 0xFF  # fall back to reporting an error to the client
         return 0
 
-    def _request_upload(self) -> None:
+    def _upload_sealed_output(self) -> None:
         """Ask the client to upload the sealed output now, if there is one.
 
         On POSIX, a client notices the exit of only one task each second, and begins that task's
         upload a second later.  But it reads the messages of all tasks every second.
         """
         try:
-            if self._channels is not None and os.path.exists(self.resolve(SEALED_OUTPUT)):
-                self._write_file(UPLOAD_REQUEST_PREFIX + SEALED_OUTPUT, "")
-                request = "<have_new_upload_file/>\n"
-                if not self._trickle_output(request):
-                    self._channels.send("trickle_up", request, overwrite=True)
+            if os.path.exists(self.resolve(SEALED_OUTPUT)):
+                self.request_upload(SEALED_OUTPUT, send_with=self._trickle_output)
         except (OSError, SlaveError):
             pass  # the upload then follows the exit
+
+    def request_upload(
+        self, name: str, send_with: Callable[[str], bool] = lambda request: False
+    ) -> None:
+        """Ask the client to upload the output file *name* now, unless *send_with* does that."""
+        if self._channels is not None:
+            self._write_file(UPLOAD_REQUEST_PREFIX + name, "")
+            if not send_with(_NEW_UPLOAD):
+                unread = self._channels.receive("trickle_up").replace(_NEW_UPLOAD, "")
+                self._channels.send("trickle_up", unread + _NEW_UPLOAD, overwrite=True)
 
     def _trickle_output(self, request: str) -> bool:
         """Also send a small sealed output as a message, since a client uploads only two at a time.

@@ -131,8 +131,12 @@ def main(public_key: str) -> NoReturn:
     """
     try:
         if os.path.exists("init_data.xml"):  # a client writes this file into every slot
-            from pyboinc.slave.boinc_api import supervise_child
+            from pyboinc.slave.boinc_api import has_group, supervise_child
 
+            if has_group(os.getcwd()):
+                from pyboinc.slave.group_runner import run_group
+
+                run_group(os.getcwd())  # returns in one child for each job
             supervise_child(os.getcwd())  # returns only in the child
         status = run(public_key)
     except (PyboincError, OSError) as error:

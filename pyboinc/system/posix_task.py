@@ -44,8 +44,10 @@ def start_and_wait_for_slave(on_start: Callable[[], None] = lambda: None) -> int
         os.close(to_child)
         _die_with_parent(parent, from_parent)
         return None
+    os.close(from_parent)
     on_start()
     _, status = os.waitpid(child, 0)
+    os.close(to_child)
     try:
         os.killpg(child, signal.SIGKILL)
     except OSError:

@@ -274,3 +274,18 @@ def test_file_left_by_a_call_stops_only_a_script_that_needs_it(shared_directory,
     (scratch,) = run.stdout.split()
     assert run.code == 2 and run.stderr.count(f"{scratch}/left") == 1, run
     assert run.stderr.count("the script needs /tmp/") == 1, run
+
+
+def test_two_masters_share_a_host_which_gets_their_jobs_in_groups(shared_directory, host, environ):
+    workdirs = [Workdir(shared_directory / name, calls=30) for name in ("study", "other")]
+    command = sys.executable, "app_master.py"
+    masters = [workdir.start(environ=environ, command=command) for workdir in workdirs]
+    for master, workdir in zip(masters, workdirs, strict=True):
+        run = finish(master, 180)
+        assert (run.code, run.stdout) == (0, "The answer is 8555\n"), run
+        workdir.wait_for_processes()
+
+    logs = [path.read_text() for path in host.place.glob("project-*/stdoutdae.txt")]
+    assert [0 < log.count("Starting task") < 15 for log in logs] == [True, True]
+    jobs = workdirs[0].run("-m", "pyboinc", "jobs", "--csv", environ=environ, command=command[:1])
+    assert jobs.stdout.count("success") == 30, jobs

@@ -83,10 +83,6 @@ def test_script_survives_a_cut_connection_a_killed_client_and_its_own_kill(tmp_p
     assert list(host.place.glob("project-*/boinc_socket")), "without one, it checks files slowly"
     assert host.place.stat().st_mode & 0o077 == 0
 
-    other = Workdir(tmp_path / "other", {"study.py": SCRIPT})
-    refused = other.run("--ssh", "ws1", environ=environ, command=STUDY)
-    assert refused.code == 3 and "ws1: not used: another of your runs" in refused.stderr, refused
-
     host.cut_connection()
     until(lambda: "Suspending network activity" in client_log(host))
     (host.home / "go0").touch()

@@ -58,9 +58,7 @@ class JobPaths:
         self.archives = state / ARCHIVES_DIRECTORY
         #: the content of the data files that are too large for an archive
         self.large_files = state / LARGE_FILES_DIRECTORY
-        self.staged_data = (
-            state / "staged"
-        )  # only at a lab, for its large uploads
+        self.staged_data = state / "staged"  # only at a lab, for its large uploads
         #: a directory for each job whose output files have been unpacked
         self.output_files = state / "outputs"
         #: the log of the files that a pool's calls have returned

@@ -3,11 +3,13 @@
 # The shell has set $marker, which tells answers from whatever a login script prints.  The
 # computer's directory, $place, has the computer's name, because many computers may share a home:
 #
-#   lock         held by the keeper, a background process that supervises the client
-#   keeper       the owner of the lock, and the keeper's process ID
-#   connected    exists while the owner's heartbeats arrive
-#   client-*/    a copy of BOINC's client
-#   project-*/   the client's data directory for one project: its ID, cache and checkpoints
+#   client-*/      a copy of BOINC's client
+#   project-*/     the client's data directory for one project: its ID, cache and checkpoints
+#     lock         held by the keeper, a background process that supervises the client
+#     keeper       the owner of the lock, and the keeper's process ID
+#     connected    exists while the owner's heartbeats arrive
+#
+# Runs at the same time are different projects, so each has a client of its own.
 #
 # A Slurm allocation has a seat in its place, and all seats share one copy; see seats.py.
 
@@ -43,7 +45,7 @@ write() {
 }
 
 is_keeper() {
-    [ -n "$keeper" ] && [ "/proc/$keeper/cwd" -ef "$place" ]
+    [ -n "$keeper" ] && [ "/proc/$keeper/cwd" -ef "$data" ]
 }
 
 describe() {
@@ -74,8 +76,7 @@ pass_on() {
     answer ok
 }
 
-# claim OWNER: takes the lock, unless this owner's keeper has outlived its connection.
-claim() {
+enter_place() {
     for program in flock timeout tar gzip; do
         command -v $program > /dev/null || fail "it lacks the program $program; put one on the PATH there"
     done
@@ -85,8 +86,36 @@ claim() {
         [ -O "$directory" ] || fail "$directory is another user's; set XDG_CACHE_HOME to your own"
         check chmod 700 "$directory"
     done
-    cd "$place" && check touch lock && exec 9>> lock
-    owner=$1
+    cd "$place" || fail "$place cannot be entered; set XDG_CACHE_HOME there"
+}
+
+# claim DIRECTORY OWNER: enters that data directory.  Answers whether its client is running, and
+# whether it is new.
+claim() {
+    enter_place
+    data=$place/$1 owner=$2
+    find . -maxdepth 1 -name 'project-*' ! -name "$1" -mtime +$UNUSED_DAYS \
+        -exec chmod -R u+w {} \; -exec rm -rf {} \; 2> /dev/null
+    if [ ! -d "$data" ]; then
+        free=$(df -Pk . 2> /dev/null | { read -r _; read -r _ _ _ free _; echo "$free"; })
+        [ "${free:-$MIN_KILOBYTES}" -ge $MIN_KILOBYTES ] ||
+            fail "$place has only $((free / 1000)) MB free; free some space, or set XDG_CACHE_HOME there"
+        check mkdir -p "$data"
+    fi
+    take_lock
+    if [ ! -s client_state.xml ]; then
+        answer ok "${keeper:+running}" new
+    else
+        case $(cat client_state.xml) in
+            *"<code_sign_key>"*) answer ok "${keeper:+running}" used ;;
+            *) answer ok "${keeper:+running}" keyless ;;
+        esac
+    fi
+}
+
+# Locks $data, unless this owner's keeper has outlived its connection.  Then it sets $keeper.
+take_lock() {
+    cd "$data" && check touch lock && exec 9>> lock
     flock -n 9
     case $? in
         0) ;;
@@ -95,7 +124,6 @@ claim() {
     esac
     keeper=
     rm -f keeper connected
-    answer ok free
 }
 
 wait_for_lock() {
@@ -103,7 +131,6 @@ wait_for_lock() {
     [ -f keeper ] && read -r holder keeper < keeper
     if [ "$holder" = "$owner" ] && is_keeper; then
         exec 9>&-
-        answer ok running
         return 1
     fi
     if [ ! -e connected ]; then # its run has ended, or has lost the connection
@@ -111,28 +138,14 @@ wait_for_lock() {
         flock -w 20 9 && return 0
     fi
     keeper=
-    fail "another of your runs is using it; wait for that one, or stop it"
+    fail "another of your commands is using it; wait for that one, or stop it"
 }
 
-# enter DIRECTORY: chooses the client's data directory.
-enter() {
-    data=$place/$1
-    find . -maxdepth 1 -name 'project-*' ! -name "$1" -mtime +$UNUSED_DAYS \
-        -exec chmod -R u+w {} \; -exec rm -rf {} \; 2> /dev/null
-    if [ ! -d "$data" ]; then
-        free=$(df -Pk . 2> /dev/null | { read -r _; read -r _ _ _ free _; echo "$free"; })
-        [ "${free:-$MIN_KILOBYTES}" -ge $MIN_KILOBYTES ] ||
-            fail "$place has only $((free / 1000)) MB free; free some space, or set XDG_CACHE_HOME there"
-        check mkdir "$data"
-    fi
-    if [ ! -s "$data/client_state.xml" ]; then
-        answer ok new
-    else
-        case $(cat "$data/client_state.xml") in
-            *"<code_sign_key>"*) answer ok used ;;
-            *) answer ok keyless ;;
-        esac
-    fi
+is_used_by_others() {
+    for lock in "$place"/project-*/lock; do
+        [ "$lock" -ef "$data/lock" ] || flock -n "$lock" true || return 0
+    done
+    return 1
 }
 
 list_downloads() {
@@ -147,18 +160,21 @@ use_copy() {
 
 # share_copy PATH: likewise, for a copy that is outside of this directory.
 share_copy() {
-    rm -rf client-* # earlier versions kept one in each seat
+    rm -rf "$place"/client-* # earlier versions kept one in each seat
     copy=$1
     answer ok
 }
 
 # receive_copy BYTES: answers, reads the copy from the shell's input, and answers again.
 receive_copy() {
-    rm -rf client-*
+    is_used_by_others || rm -rf "$place"/client-*
+    rm -rf client-new
     check mkdir client-new
     answer ok
     check unpack "$1"
-    check mv client-new "$copy"
+    # Another run may have received it meanwhile.
+    mv -T client-new "$copy" 2> /dev/null || check test -d "$copy"
+    rm -rf client-new
     answer ok
 }
 
@@ -247,6 +263,12 @@ await_end() {
 }
 
 remove() {
+    enter_place
+    owner=nobody
+    for data in "$place"/project-*; do
+        [ ! -d "$data" ] || take_lock
+    done
+    cd "$place"
     rm -rf client-* project-* 2> /dev/null || chmod -R u+w .
     exec 9>&-
     cd / && check rm -rf "$place"

@@ -290,8 +290,7 @@ class LentHost:
         if lending.seat:
             await shell.call("use_seat", lending.seat)
         port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
-        is_running = await shell.call("claim", self._owner, count=1) == ["running"]
-        (state,) = await shell.call("enter", project.directory, count=1)
+        is_running, state = await shell.call("claim", project.directory, self._owner, count=2)
         is_new = state == "new" or (state == "keyless" and bool(project.signing_key))
         self.downloads = (await shell.call("list_downloads", count=1))[0].split()
         if not facts.own_client:
@@ -395,7 +394,6 @@ async def remove_directory(name: str | None, logins: Logins) -> str:
     """Remove PyBOINC's directory from the computer *name*, and return its path."""
     shell = await logins.open(name, server_port=None, is_first=True)
     try:
-        await shell.call("claim", "nobody", count=1)
         (path,) = await shell.call("remove", count=1)
         return path
     finally:

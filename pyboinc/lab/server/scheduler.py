@@ -441,11 +441,13 @@ class _BatchExchange:
     def _with_prefix(self, assignment: Assignment) -> Assignment:
         prefix = self.batch.project.identity.task_prefix
         *shared_files, job_input = assignment.inputs
+        followers = assignment.followers
         return replace(
             assignment,
             result_name=prefix + assignment.result_name,
             outputs=tuple(replace(file, name=prefix + file.name) for file in assignment.outputs),
             inputs=(*shared_files, replace(job_input, name=prefix + job_input.name)),
+            followers=followers and replace(followers, name=prefix + followers.name),
             batch_url=f"../{self.batch.name}/",
         )
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from pyboinc.jobs.project import Result
 from pyboinc.jobs.project.policy import cores_beside_gpus
 from pyboinc.server.batch_database.processors import Processor
-from pyboinc.server.batch_database.records import JobResult
+from pyboinc.server.batch_database.records import JobResult, StoredJob
 from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.dispatcher import Dispatcher, DispatchOptions
 from pyboinc.server.scheduler.host_faults import HostFaults
@@ -71,6 +71,9 @@ class BatchDispatcher:
         processor = self._jobs.job(result.workunit).details.processor
         self.by_processor[processor].record_success(host, result, elapsed)
 
+    def record_follower(self, job: StoredJob, leader: Result) -> Result:
+        return self._for_cores.record_follower(job, leader)
+
     def allow_silence(self, host: Host, seconds: float) -> None:
         """Do not take *host* to be off if its requests of the next *seconds* are not shown."""
         for dispatcher in self._all:
@@ -97,6 +100,7 @@ class BatchDispatcher:
         Otherwise store how many jobs per second the clients can do, and why jobs are waiting.
         """
         self._held_results.expire_overdue()
+        self._project.groups.review(self._held_results.transfers)
         self.phases.review()
         self._jobs.stage_unsaved()
         self.explainer.review(self._has_workers)

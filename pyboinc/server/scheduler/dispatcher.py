@@ -26,7 +26,7 @@ from typing import NamedTuple
 from pyboinc.config.limits import MAX_CORES
 from pyboinc.jobs.backend_api import NOTE
 from pyboinc.jobs.project import Result, ServerState, policy
-from pyboinc.jobs.project.job_times import JobTimes
+from pyboinc.jobs.project.job_times import MIN_JOB_SECONDS, JobTimes
 from pyboinc.jobs.project.policy import (
     BACKUP_OVERHEAD_SECONDS,
     REQUEST_SECONDS,
@@ -47,6 +47,7 @@ from pyboinc.server.scheduler.protocol.scheduler_reply import OfferedVersion
 from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.served_project import ServedProject, credible_fpops, estimated_seconds
 from pyboinc.server.scheduler.stragglers import BackupPlan, Stragglers
+from pyboinc.slave.group_format import count_followers
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's own server has a similar limit."""
@@ -94,6 +95,7 @@ class Dispatcher:
         self._jobs = jobs = project.jobs
         self._held_results = project.held_results
         self._declined = project.declined
+        self._groups = project.groups
         self._last_uploads = project.registry.last_uploads
         self._options = options
         self.processor = processor
@@ -165,6 +167,8 @@ class Dispatcher:
                 task.observe(remaining, self._queue_seconds(host, position), now)
             if task.waiting_at == now and result.server_state == ServerState.IN_PROGRESS:
                 waiting.append(JobResult(job, result))
+        if not is_for_gpus:
+            self._observe_groups(host, request)
         take_back = self._current_plan().take_back if waiting else ()
         for job, result in waiting:
             if result.name in take_back:
@@ -173,6 +177,14 @@ class Dispatcher:
                 del activity.tasks[result.name]
                 activity.taken_back_at = now
                 activity.wants_work &= not activity.cannot_deliver(now)
+
+    def _observe_groups(self, host: Host, request: SchedulerRequest) -> None:
+        activity = self._hosts[host.name]
+        started = {name for name, task in activity.tasks.items() if task.has_started}
+        self._groups.observe(host.name, request.unfinished_tasks or (), started)
+        is_idle = activity.wants_work and not activity.tasks
+        if is_idle and not (self.has_unsent or self._times.is_measured):
+            self._groups.share_with(host.name)
 
     def _observe_uploads(self, activity: HostActivity, computed: set[str]) -> None:
         """Move the tasks that a host has *computed* to its uploads."""
@@ -372,8 +384,23 @@ class Dispatcher:
 
         Call this only if :meth:`is_working` is true.
         """
+        if self._is_full_of_groups(host):
+            return self.held_processors(host)
         backlog = self._loads.backlog()
         return max(self._queue_limit(host, backlog), self._prefetch_limit(host, backlog))
+
+    def _is_full_of_groups(self, host: Host) -> bool:
+        cores = self._hosts[host.name].cores
+        return self.processor is Processor.CORE and self._groups.is_full(host.name, cores)
+
+    def _group_size(self, host: Host, leader: StoredJob) -> int:
+        """Return how many jobs the task of *leader* may have: at most one core's share of all."""
+        seconds = self._times.seconds_of_job(host.name, credible_fpops(leader))
+        if not MIN_JOB_SECONDS < seconds < math.inf:
+            seconds = 0.0  # it is unknown how short the jobs are, so the leader will show that
+        jobs = 1 + self._jobs.unsent.count(self.processor) + self._groups.count_unstarted()
+        cores = self._loads.capacity().cores + self._loads.cores_about_to_ask
+        return min(1 + count_followers(seconds), math.ceil(jobs / max(1, cores)))
 
     def _queue_limit(self, host: Host, backlog: Backlog) -> int:
         activity = self._hosts[host.name]
@@ -449,7 +476,7 @@ class Dispatcher:
         too_large: list[JobResult] = []
         fits = partial(self.fit.check, host)
         take = partial(self._jobs.unsent.take, fits=fits, processor=self.processor)
-        while len(sent) < limit and cores > 0:
+        while len(sent) < limit and cores > 0 and not self._is_full_of_groups(host):
             has_searched_enough = len(skipped) >= _MAX_SKIPPED or len(too_large) >= _MAX_TOO_LARGE
             unsent = None if has_searched_enough else take()
             if unsent is None:
@@ -463,6 +490,8 @@ class Dispatcher:
             elif self.fit.has_free_cores(host, job):
                 sent.append(self._send(host, *unsent))
                 cores -= self.processor.count_for(job.details.cores)
+                if version.supports_groups and self._groups.may_be_grouped(job):
+                    self._groups.form(sent[-1], self._group_size(host, job))
             elif self._try_to_drain(host, unsent):
                 self._jobs.unsent.add(*unsent)
                 break
@@ -499,6 +528,16 @@ class Dispatcher:
         self._loads.note_sent(job)
         self._declined.note_sent(host.name, job)
         return JobResult(job, job.results[result.instance])
+
+    def record_follower(self, job: StoredJob, leader: Result) -> Result:
+        """Record the first instance of *job* as sent together with *leader*, and return it."""
+        led = self._jobs.job(leader.workunit).executions[leader.instance]
+        execution = InstanceExecution(platform=led.platform, estimate=led.estimate)
+        self._jobs.send(job, 0, leader.host or "", execution)
+        result = job.results[0]
+        result.sent_time = leader.sent_time  # the row is a fresh copy
+        self._held_results.add(result)
+        return result
 
     def count_hosts(self) -> None:
         """Take account of the hosts that the registry has added or evicted."""

@@ -41,6 +41,7 @@ from pyboinc.server.batch_database.records import JobResult, StoredJob
 from pyboinc.server.scheduler.accounts_and_hosts import Account, Host
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.files.upload_handler import IncomingUploads
+from pyboinc.server.scheduler.job_groups import GroupFile
 from pyboinc.server.scheduler.protocol.scheduler_reply import OfferedVersion, SchedulerReply
 from pyboinc.server.scheduler.protocol.scheduler_request import (
     FinishedTask,
@@ -54,6 +55,8 @@ from pyboinc.server.scheduler.served_project import (
     ServedProject,
     may_be_reported,
 )
+from pyboinc.slave import group_format
+from pyboinc.slave.group_format import FollowerReport
 from pyboinc.slave.raised_calls import RaisedCalls
 from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 from pyboinc.slave.status_reports import OUTPUT_VARIETY, STATUS_VARIETY
@@ -128,6 +131,8 @@ class Scheduler:
         self, host: Host, request: SchedulerRequest, reply: SchedulerReply
     ) -> list[JobResult]:
         """Record what *host* reports, and tell it what to abort; return the results it has lost."""
+        groups = self._project.groups
+        request = groups.with_long_followers(request, self._project.find_result)
         self._project.host_limits.observe(host.name, request)
         self._record_reports(host, request, reply)
         self._dispatcher.observe(host, request)
@@ -136,6 +141,8 @@ class Scheduler:
             return []
         for name in request.unfinished_tasks:
             reply.aborts[name] = self._abort_request(host, name)
+        for name in reply.aborts.keys() & groups.long_followers.keys():
+            reply.aborts[name] = reply.aborts.pop(groups.long_followers[name], reply.aborts[name])
         reply.early_stops += sorted(self._jobs.unsent_stops.intersection(request.unfinished_tasks))
         self._jobs.unsent_stops.difference_update(reply.early_stops)
         return self._lost_results(host, {*request.unfinished_tasks, *reply.received_results})
@@ -174,18 +181,23 @@ class Scheduler:
 
     def _record_trickled_output(self, host: Host, result: Result, encoded: str) -> None:
         """Take a sealed output from a message.  If that fails, its upload will follow."""
-        name = result.name + SEALED_SUFFIX
         try:
             data = a2b_base64(encoded)
-            seal = Seal.at_end_of(data)
-            is_being_uploaded = name in self._incoming.names()
-            if seal is None or is_being_uploaded or not self._incoming.reserve(name, len(data)):
-                return
-            self._incoming.write(name, 0, data)
-        except ValueError, OSError:
+        except ValueError:
             return
-        digest = md5(data, usedforsecurity=False).hexdigest()
-        self._record_end(host, sealed_task(result.name, seal, {name: digest}))
+        seal = Seal.at_end_of(data)
+        if seal and (files := self._receive(result.name + SEALED_SUFFIX, data)):
+            self._record_end(host, sealed_task(result.name, seal, files))
+
+    def _receive(self, name: str, data: bytes) -> dict[str, str] | None:
+        """Store *data* as if it were the upload *name*; return its MD5 by that name, or None."""
+        try:
+            if name in self._incoming.names() or not self._incoming.reserve(name, len(data)):
+                return None
+            self._incoming.write(name, 0, data)
+        except OSError:
+            return None
+        return {name: md5(data, usedforsecurity=False).hexdigest()}
 
     def record_sealed(self, file_name: str, digest: str) -> None:
         """Record the success of the task whose sealed output has just been uploaded.
@@ -195,10 +207,47 @@ class Scheduler:
         """
         result = self._project.find_result_with_output(file_name)
         host = self._registry.host_named(result.host) if result else None
-        seal = _read_seal(self._incoming.path(file_name))
-        if result and host and seal:
+        if result is None or host is None:
+            return
+        if group := self._project.groups.find_file(file_name):
+            self._record_group(host, result, group, file_name)
+        elif seal := _read_seal(self._incoming.path(file_name)):
             self._record_end(host, sealed_task(result.name, seal, {file_name: digest}))
-            self._dispatcher.phases.update(host.name, has_task_ended=True)
+        self._dispatcher.phases.update(host.name, has_task_ended=True)
+
+    def _record_group(self, host: Host, leader: Result, group: GroupFile, file_name: str) -> None:
+        groups = self._project.groups
+        try:
+            data = disk.read_bounded(self._incoming.path(file_name), groups.max_file_size)
+        except FileNotFoundError, RejectedResult:
+            data = b""
+        self._incoming.remove(file_name)
+        is_wanted = leader.outcome == Outcome.SUCCESS or may_be_reported(leader)
+        for report in map(FollowerReport.from_bytes, group_format.unpack(data)):
+            if report is None or report.position >= len(group.followers):
+                break
+            job = group.followers[report.position]
+            result = job.results[0]
+            if report.seal is None:  # even if it is unwanted, so that it can be aborted
+                groups.add_long_follower(leader.name, result.name)
+            if not (is_wanted and group.is_current) or host.is_removed:
+                continue
+            if result.server_state == ServerState.UNSENT:
+                result = self._dispatcher.record_follower(job, leader)
+            if report.seal and result.host == host.name and may_be_reported(result):
+                self._record_follower_end(host, result, report, report.seal)
+        groups.dissolve(host.name, leader.name)
+
+    def _record_follower_end(
+        self, host: Host, result: Result, report: FollowerReport, seal: Seal
+    ) -> None:
+        if text := report.trickle.decode("utf-8", "replace"):
+            parsed = trickles.parse(result.instance, self._jobs.now(), text)
+            trickles.stage(self._jobs.store, result.workunit, parsed)
+        # If there is no room for the output, the job counts as lost at the host's next request.
+        files = self._receive(result.name + OUTPUT_SUFFIX, report.output) if report.output else {}
+        if files is not None:
+            self._record_end(host, sealed_task(result.name, seal, files))
 
     def _record_end(self, host: Host, task: FinishedTask) -> StoredJob | None:
         """Record how a *task* ended, and return its job; None if that is already known."""
@@ -210,6 +259,9 @@ class Scheduler:
         job = self._jobs.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         self._dispatcher.record_time(result, task.elapsed)
+        is_sealed = result.name + SEALED_SUFFIX in task.files
+        seconds = task.elapsed if _has_succeeded(task) else None
+        self._project.groups.note_end(result, seconds, is_sealed)
         if _has_failed(task) and self._project.declined.note_failure(host.name, job, task.stderr):
             self._jobs.take_back(job, result)
         elif self._project.host_limits.try_to_raise(host.name, job, _limit_of(task), task.stderr):

@@ -12,6 +12,7 @@ import re
 import secrets
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
+from hashlib import md5
 from pathlib import Path
 from typing import Any
 from urllib.parse import urljoin, urlsplit
@@ -34,6 +35,7 @@ from pyboinc.server.scheduler.files.catalogue import Catalogue, WheelFiles
 from pyboinc.server.scheduler.files.large_downloads import LargeDownloads
 from pyboinc.server.scheduler.held_results import HeldResults
 from pyboinc.server.scheduler.host_limits import HostLimits
+from pyboinc.server.scheduler.job_groups import JobGroups
 from pyboinc.server.scheduler.protocol.scheduler_reply import (
     FLOPS,
     Assignment,
@@ -43,7 +45,7 @@ from pyboinc.server.scheduler.protocol.scheduler_reply import (
 )
 from pyboinc.server.scheduler.task_statuses import TaskStatuses
 from pyboinc.shipping.archive.job_kind import JobKind
-from pyboinc.slave import INPUT, OUTPUT, inline_input
+from pyboinc.slave import INPUT, OUTPUT, group_format, inline_input
 from pyboinc.slave.large_files import STORED_NAME_PREFIX
 from pyboinc.slave.seal import MAX_SEALED_BYTES, SEALED_OUTPUT
 from pyboinc.utils.filesystem import disk
@@ -117,6 +119,7 @@ class ServedProject:
             disk.remove_temporaries(folder)  # left behind by killed servers
         self.registry = HostRegistry(jobs.store, jobs.now, lab_hosts)
         self.held_results = HeldResults(jobs)
+        self.groups = JobGroups(jobs, spool)
         self.host_limits = HostLimits(jobs)
         self.statuses = TaskStatuses(jobs, self.registry)
         self.declined = DeclinedJobs(jobs, ArchiveStore(JobPaths(directory).archives))
@@ -188,6 +191,11 @@ class ServedProject:
         job.details.check_input(self._spool)
         return FilePart(self._spool.path, job.details.offset, job.details.size)
 
+    def read_group_inputs(self, name: str, secret: str) -> bytes | None:
+        """Like :meth:`find_input`, for the inputs of a group's followers."""
+        is_allowed = keys.same_secret(secret, self.transfer_secret.input_token(name))
+        return self.groups.read_inputs(name) if is_allowed else None
+
     def _find_job(self, name: re.Match[str] | None) -> StoredJob | None:
         if name is None:
             return None
@@ -257,8 +265,21 @@ class ServedProject:
             status_seconds=self.statuses.interval(request_seconds),
             command_line=self._inline_input(job) if may_inline else "",
         )
+        if stem := self.groups.stem_of(result):
+            assignment = self._with_group(assignment, stem)
         self._expect_downloads(result, assignment.downloads, version)
         return assignment
+
+    def _with_group(self, assignment: Assignment, stem: str) -> Assignment:
+        name = f"{stem}.in"
+        data = self.groups.read_inputs(name) or b""
+        digest = md5(data, usedforsecurity=False).hexdigest()
+        followers = self._secret_download(name, len(data), digest, group_format.INPUTS_FILE)
+        outcomes = [
+            self._output_file(f"{stem}r{number}", open_name, self.groups.max_file_size)
+            for number, open_name in enumerate(group_format.OUTCOME_FILES)
+        ]
+        return replace(assignment, followers=followers, outputs=(*assignment.outputs, *outcomes))
 
     def _inline_input(self, job: StoredJob) -> str:
         if job.details.size > inline_input.MAX_INPUT_BYTES:
@@ -317,14 +338,12 @@ class ServedProject:
         return self.catalogue.find_file(name) or self.large_files.store.find(name)
 
     def _input_file(self, job: StoredJob) -> DownloadFile:
-        name = f"{job.workunit.name}.in"
-        return DownloadFile(
-            name,
-            f"download/{self.transfer_secret.input_token(name)}/{name}",
-            size=job.details.size,
-            md5=job.details.input_md5(self._spool),
-            open_name=INPUT,
-        )
+        digest = job.details.input_md5(self._spool)
+        return self._secret_download(f"{job.workunit.name}.in", job.details.size, digest, INPUT)
+
+    def _secret_download(self, name: str, size: int, digest: str, open_name: str) -> DownloadFile:
+        url = f"download/{self.transfer_secret.input_token(name)}/{name}"
+        return DownloadFile(name, url, size, digest, open_name=open_name)
 
 
 def may_be_reported(result: Result) -> bool:

@@ -25,6 +25,7 @@ from pyboinc.server.scheduler.accounts_and_hosts import HostRegistry
 from pyboinc.server.scheduler.batch_dispatcher import BatchDispatcher
 from pyboinc.server.scheduler.files.keys import same_secret
 from pyboinc.server.scheduler.files.upload_handler import IncomingUploads, UploadHandler
+from pyboinc.server.scheduler.job_groups import GROUP_FILE_PATTERN
 from pyboinc.server.scheduler.protocol.scheduler_reply import SchedulerReply, block, tag
 from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.protocol.tag_scanner import NAME, first_contents
@@ -147,6 +148,10 @@ class ClientRoutes:
     async def _download_input(
         self, request: web.Request, file: DownloadFields
     ) -> web.StreamResponse:
+        if GROUP_FILE_PATTERN.fullmatch(file.name):
+            read = partial(self._project.read_group_inputs, file.name, file.secret)
+            if inputs := await self._run_in_project(read):
+                return web.Response(body=inputs)
         part = await self._run_in_project(partial(self._project.find_input, file.name, file.secret))
         if part is None:
             raise web.HTTPNotFound

@@ -68,6 +68,7 @@ _FILES_AND_CORES = "It supports large files, output files and several cores."
 _GPUS = "It supports GPUs."
 _PROGRAMS = "It supports installed programs."
 _INLINE_INPUT = "It takes an input from its command line."
+_GROUPS = "It runs groups of jobs."
 
 #: A client sends messages such as "suspend" to a running app through shared memory, but only offers
 #: that memory to apps that declare version 6.0 or later of BOINC's API.
@@ -195,7 +196,7 @@ def version_xml(
     The *others*, and a main program for Windows, contain a Python interpreter.  They are marked for
     gzip transfer, which cuts them to a third of their size.  *package_files* lists the files in the
     bundled site-packages, and *requirements* what pip was asked to install there.  Only a launcher
-    that *is_script* passes its command line on.
+    that *is_script* passes its command line on, and can fork for the jobs of a group.
     """
     importable = (path for path in package_files if path.endswith((".py", ".pyc", ".pyd", ".so")))
     names = {path.partition("/" if "/" in path else ".")[0] for path in importable}
@@ -213,6 +214,7 @@ def version_xml(
     ]
     if is_script:
         lines.append(f"    <!-- {_INLINE_INPUT} -->")
+        lines.append(f"    <!-- {_GROUPS} -->")
     # The file is public, so omit the requirements if one contains a password, as a URL may.
     if requirements and all(redact(requirement) == requirement for requirement in requirements):
         # An XML comment must not contain two hyphens in a row.
@@ -282,6 +284,11 @@ def supports_programs(text: bytes) -> bool:
 def supports_inline_input(text: bytes) -> bool:
     """Return whether a ``version.xml`` says that a job's input may be in its command line."""
     return _INLINE_INPUT.encode() in text
+
+
+def supports_groups(text: bytes) -> bool:
+    """Return whether a ``version.xml`` says that one task may have several short jobs."""
+    return _GROUPS.encode() in text
 
 
 def is_for_python(text: bytes, python: str) -> bool:

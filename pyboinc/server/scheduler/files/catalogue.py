@@ -105,7 +105,8 @@ class Catalogue:
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
         signature = self.code_sign_key.sign(script)  # clients check this instead of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
-        return OfferedVersion(app, number, "", (program,), key_id(self._archive_signer.public_key))
+        trusted_key = key_id(self._archive_signer.public_key)
+        return OfferedVersion(app, number, "", (program,), trusted_key, supports_groups=True)
 
     def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
         """Make an immutable copy of a built *file* in *directory*; return it with its signature."""

@@ -21,6 +21,7 @@ from pyboinc.shipping.app_versions import (
     Version,
     supports_files_and_cores,
     supports_gpus,
+    supports_groups,
     supports_inline_input,
     supports_programs,
     trusted_key_id,
@@ -79,6 +80,7 @@ def _read_version(app: str, version: Version, directory: Path) -> OfferedVersion
         supports_files_and_cores=supports_files_and_cores(text),
         supports_gpus=supports_gpus(text),
         supports_programs=supports_programs(text),
+        supports_groups=supports_groups(text),
         supports_inline_input=supports_inline_input(text),
     )
 

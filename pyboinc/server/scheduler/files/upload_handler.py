@@ -29,6 +29,7 @@ from pyboinc.jobs.project import ServerState
 from pyboinc.server.batch.uploads import Uploads, has_md5
 from pyboinc.server.project_thread import ActionRunner
 from pyboinc.server.scheduler.files.stalled_uploads import TaskTransfers
+from pyboinc.server.scheduler.job_groups import GROUP_FILE_PATTERN
 from pyboinc.server.scheduler.protocol.scheduler_reply import block, tag
 from pyboinc.server.scheduler.protocol.upload_request import SizeQuery, Upload
 from pyboinc.server.scheduler.served_project import SEALED_SUFFIX, ServedProject, may_be_reported
@@ -124,7 +125,8 @@ class UploadHandler:
     """Checks upload requests, and stores their files in *incoming*.
 
     *record_sealed* is called in the project's thread with the name and the MD5 of each sealed
-    output that has arrived.  An upload that finds the disk full waits *seconds_for_room*.
+    output that has arrived, and of each group's outcomes.  An upload that finds the disk full waits
+    *seconds_for_room*.
     """
 
     def __init__(
@@ -213,7 +215,8 @@ class UploadHandler:
         if upload.md5 and not await asyncio.to_thread(has_md5, path, upload.md5, upload.size):
             self.incoming.remove(upload.name)
             return _reply(_TRANSIENT_ERROR, "the file does not match its MD5")
-        if upload.md5 and upload.name.endswith(SEALED_SUFFIX):
+        is_sealed = upload.name.endswith(SEALED_SUFFIX) or GROUP_FILE_PATTERN.fullmatch(upload.name)
+        if upload.md5 and is_sealed:
             await self._run_in_project(partial(self._record_sealed, upload.name, upload.md5))
         return _reply(_SUCCESS)
 
@@ -225,8 +228,8 @@ class UploadHandler:
         if result is None or result.server_state == ServerState.UNSENT:
             return _reply(_PERMANENT_ERROR, "this file is not expected")
         # If the task is over, the file is not needed.  The client may be repeating the upload after
-        # a broken connection, so report success.
-        if not may_be_reported(result):
+        # a broken connection, so report success.  Only a group's outcomes follow their task's.
+        if not (may_be_reported(result) or GROUP_FILE_PATTERN.fullmatch(name)):
             return _reply(_SUCCESS)
         if not self.incoming.reserve(name, size):
             self._remove_unneeded(is_short_of_room=True)

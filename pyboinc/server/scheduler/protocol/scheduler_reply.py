@@ -73,6 +73,7 @@ class OfferedVersion:
     supports_gpus: bool = True
     supports_programs: bool = True
     supports_inline_input: bool = False
+    supports_groups: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +113,13 @@ class Assignment:
     """The interval at which the task is to send status reports; 0 for none."""
     command_line: str = ""
     """If given, it holds the job's input, in place of the last of *inputs*."""
+    followers: DownloadFile | None = None
+    """The inputs of the further jobs, if the task is a group."""
 
     @property
     def downloads(self) -> tuple[DownloadFile, ...]:
-        return self.inputs[:-1] if self.command_line else self.inputs
+        inputs = self.inputs[:-1] if self.command_line else self.inputs
+        return (*inputs, self.followers) if self.followers else inputs
 
 
 @dataclass(slots=True)

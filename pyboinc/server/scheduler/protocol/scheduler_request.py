@@ -487,12 +487,14 @@ def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:
 
 
 def sealed_task(name: str, seal: Seal, files: Mapping[str, str]) -> FinishedTask:
-    """Return the report that the *seal* on the output of the task *name* stands for."""
+    """Return the report that *seal* stands for; without *files*, the task *name* has failed."""
     stderr = client_stderr.TaskReport.of(seal.stderr.decode("utf-8", "replace"))
     return FinishedTask(
         name=name,
-        client_state=ClientState.FILES_UPLOADED,
+        exit_status=0 if files else stderr.signal or stderr.status or 1,
+        client_state=ClientState.FILES_UPLOADED if files else ClientState.COMPUTE_ERROR,
         elapsed=seal.elapsed,
+        signal=not files and stderr.signal > 0,
         stderr=_readable_stderr(stderr),
         files=files,
         measurements=known_values(

@@ -35,12 +35,13 @@ MAX_OVERHEAD = MAX_HEADER_SIZE + len(_DATA_TAG)  # the bytes of a request beside
 
 _NAME_PATTERN = re.compile(
     "(pyboinc_[0-9a-f]{1,32}_)?[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}"
-    f"({OUTPUT_SUFFIX}|{SEALED_SUFFIX})",
+    f"({OUTPUT_SUFFIX}|{SEALED_SUFFIX}|_g[0-9a-fx]{{1,81}}r[01])",
     re.ASCII,
 )
 """Matches the name of an output file, BATCH_JOB_INSTANCE and a suffix, such as ``1_17_0_r0``.
 
-In a lab, this is preceded by the batch's name there, such as ``pyboinc_1a2b3c4d_``.
+The longer suffix is a group's (:mod:`pyboinc.server.scheduler.job_groups`).
+In a lab, the name is preceded by the batch's name there, such as ``pyboinc_1a2b3c4d_``.
 """
 
 _MISSING = -1

@@ -258,3 +258,23 @@ def test_directories_of_projects_that_are_long_unused_are_removed(install, tmp_p
     os.utime(place / "project-old", (0, 0))
     lend("ws1", lambda host: until(lambda: client_of(tmp_path)))
     assert [(place / name).exists() for name in ("project-old", "project-recent")] == [False, True]
+
+
+def test_projects_share_a_computer_but_each_has_one_client(install, tmp_path):
+    reports = []
+
+    def lending(key):
+        project = ProjectLogin("http://pyboinc.invalid/", key, "http://127.0.0.1:1/")
+        return Lending(project, None, "", lambda text, _: reports.append(text))
+
+    async def lend_three_times():
+        first = lending("first").of(["ws1"], says_goodbye=lambda: False)
+        second = lending("second").of(["ws1"], says_goodbye=lambda: False)
+        async with first, second:
+            await until(lambda: len(list(tmp_path.glob("cache/**/connected"))) == 2)
+            async with lending("first").of(["ws1"], says_goodbye=lambda: False) as (host,):
+                await host.task
+
+    asyncio.run(asyncio.wait_for(lend_three_times(), 60))
+    (line,) = reports
+    assert "another of your commands is using it" in line
