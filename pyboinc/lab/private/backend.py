@@ -18,7 +18,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedResult
 from pyboinc.jobs.backend_api import NOTE, Backend, Counts, failure_from_bytes
 from pyboinc.jobs.backend_api.hosts import LAB, LACKING_PATH_ADVICE, OWN_COMPUTERS, Hosts
-from pyboinc.jobs.jobdir import JobDirectory, read_outcome
+from pyboinc.jobs.jobdir import JobDirectory, locks, read_outcome
 from pyboinc.lab.backend import LabBackend
 from pyboinc.lab.backend.api_client import LabApiClient, LabPaused, LabUnreachable, Message
 from pyboinc.lab.backend.membership import JoinedLab
@@ -61,7 +61,11 @@ class SshBackend(LabBackend):
 
     def reader(self) -> Backend:
         """Return the backend for a command that only reads.  It never starts a server."""
-        return self if self._link.is_served_here else BatchReader(self._directory, self._settings)
+        # Without a master, a server that still runs may end at any moment.
+        has_master = locks.lock_holder(self._directory.paths.lock) is not None
+        if has_master and self._link.is_served_here:
+            return self
+        return BatchReader(self._directory, self._settings)
 
     def check_settings(self) -> None:
         load_user_rules(self._directory.path)  # raises if app_types.py is broken

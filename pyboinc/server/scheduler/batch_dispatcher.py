@@ -71,8 +71,8 @@ class BatchDispatcher:
         processor = self._jobs.job(result.workunit).details.processor
         self.by_processor[processor].record_success(host, result, elapsed)
 
-    def record_follower(self, job: StoredJob, leader: Result) -> Result:
-        return self._for_cores.record_follower(job, leader)
+    def record_follower(self, job: StoredJob, leader: Result, started_at: float) -> Result:
+        return self._for_cores.record_follower(job, leader, started_at)
 
     def allow_silence(self, host: Host, seconds: float) -> None:
         """Do not take *host* to be off if its requests of the next *seconds* are not shown."""

@@ -26,7 +26,7 @@ from typing import NamedTuple
 from pyboinc.config.limits import MAX_CORES
 from pyboinc.jobs.backend_api import NOTE
 from pyboinc.jobs.project import Result, ServerState, policy
-from pyboinc.jobs.project.job_times import MIN_JOB_SECONDS, JobTimes
+from pyboinc.jobs.project.job_times import JobTimes
 from pyboinc.jobs.project.policy import (
     BACKUP_OVERHEAD_SECONDS,
     REQUEST_SECONDS,
@@ -47,7 +47,6 @@ from pyboinc.server.scheduler.protocol.scheduler_reply import OfferedVersion
 from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.served_project import ServedProject, credible_fpops, estimated_seconds
 from pyboinc.server.scheduler.stragglers import BackupPlan, Stragglers
-from pyboinc.slave.group_format import count_followers
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's own server has a similar limit."""
@@ -393,15 +392,6 @@ class Dispatcher:
         cores = self._hosts[host.name].cores
         return self.processor is Processor.CORE and self._groups.is_full(host.name, cores)
 
-    def _group_size(self, host: Host, leader: StoredJob) -> int:
-        """Return how many jobs the task of *leader* may have: at most one core's share of all."""
-        seconds = self._times.seconds_of_job(host.name, credible_fpops(leader))
-        if not MIN_JOB_SECONDS < seconds < math.inf:
-            seconds = 0.0  # it is unknown how short the jobs are, so the leader will show that
-        jobs = 1 + self._jobs.unsent.count(self.processor) + self._groups.count_unstarted()
-        cores = self._loads.capacity().cores + self._loads.cores_about_to_ask
-        return min(1 + count_followers(seconds), math.ceil(jobs / max(1, cores)))
-
     def _queue_limit(self, host: Host, backlog: Backlog) -> int:
         activity = self._hosts[host.name]
         cores = activity.cores
@@ -491,7 +481,8 @@ class Dispatcher:
                 sent.append(self._send(host, *unsent))
                 cores -= self.processor.count_for(job.details.cores)
                 if version.supports_groups and self._groups.may_be_grouped(job):
-                    self._groups.form(sent[-1], self._group_size(host, job))
+                    all_cores = self._loads.capacity().cores + self._loads.cores_about_to_ask
+                    self._groups.form(sent[-1], all_cores)
             elif self._try_to_drain(host, unsent):
                 self._jobs.unsent.add(*unsent)
                 break
@@ -529,10 +520,12 @@ class Dispatcher:
         self._declined.note_sent(host.name, job)
         return JobResult(job, job.results[result.instance])
 
-    def record_follower(self, job: StoredJob, leader: Result) -> Result:
+    def record_follower(self, job: StoredJob, leader: Result, started_at: float) -> Result:
         """Record the first instance of *job* as sent together with *leader*, and return it."""
         led = self._jobs.job(leader.workunit).executions[leader.instance]
-        execution = InstanceExecution(platform=led.platform, estimate=led.estimate)
+        execution = InstanceExecution(
+            platform=led.platform, estimate=led.estimate, started_at=started_at
+        )
         self._jobs.send(job, 0, leader.host or "", execution)
         result = job.results[0]
         result.sent_time = leader.sent_time  # the row is a fresh copy

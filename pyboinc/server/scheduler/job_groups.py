@@ -12,11 +12,14 @@ signs these names, so an upload shows by itself which jobs it may report.
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Container, Iterator, Sequence, Set
 from dataclasses import dataclass, replace
 from hashlib import sha256
+from math import ceil
 from typing import NamedTuple
 
+from pyboinc.config.limits import MIN_ESTIMATED_FPOPS, TYPICAL_FLOPS, Limits
 from pyboinc.jobs.project import Result, ServerState
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch_database.processors import Processor
@@ -71,6 +74,7 @@ class JobGroups:
         self._spool = spool
         self._groups: dict[str, dict[str, _Group]] = {}  # by the names of host and leader
         self._are_outputs_sealed = jobs.max_output >= MAX_SEALED_BYTES
+        self._recent_seconds: deque[float] = deque(maxlen=8)  # of the latest successful jobs
         self.max_file_size = min(jobs.max_output, MAX_OUTPUT)
         sql = "select name, value from served where name like ?"
         rows = jobs.store.execute(sql, (f"{_LONG_FOLLOWER_KEY}%",))
@@ -81,16 +85,29 @@ class JobGroups:
 
     # Forming groups.
 
-    def form(self, leader: JobResult, size: int) -> None:
-        """Promise the task of *leader*, which has just been sent, up to *size* - 1 further jobs."""
+    def form(self, leader: JobResult, cores: int) -> None:
+        """Promise further jobs to the task of *leader*, which has just been sent.
+
+        It gets at most one core's share of the jobs, if all hosts together have this many *cores*.
+        """
         job, result = leader
-        taken = {each.workunit.id: each for each in self._take_followers(job, size - 1)}
+        share = ceil((1 + len(self._jobs.unsent) + self._count_unstarted()) / max(1, cores))
+        count = min(share - 1, group_format.count_followers(self._expected_seconds(job)))
+        taken = {each.workunit.id: each for each in self._take_followers(job, count)}
         if ids := sorted(taken):
             followers = [taken[job_id] for job_id in ids]
             host = result.host or ""
             expires_at = self._jobs.now() + _PROMISE_SECONDS
             group = _Group(host, self._stem(result.name, job, followers), ids, expires_at)
             self._groups.setdefault(host, {})[result.name] = group
+
+    def _expected_seconds(self, job: StoredJob) -> float:
+        """Err on the short side, since the leader's real time may only lower the promise."""
+        if self._recent_seconds:
+            return min(self._recent_seconds)
+        fpops = job.details.fpops
+        is_estimated = MIN_ESTIMATED_FPOPS < fpops != Limits().fpops
+        return fpops / TYPICAL_FLOPS if is_estimated else 0.0
 
     def may_be_grouped(self, job: StoredJob) -> bool:
         """Only a first attempt is.  A pool has grouped its calls already."""
@@ -133,7 +150,7 @@ class JobGroups:
         """Whether each of the *cores* of *host* has a group to run, and one that waits."""
         return len(self._groups.get(host, ())) >= _GROUPS_PER_CORE * max(1, cores)
 
-    def count_unstarted(self) -> int:
+    def _count_unstarted(self) -> int:
         """Return how many jobs are in groups whose leader has not ended."""
         groups = (group for groups in self._groups.values() for group in groups.values())
         return sum(1 + len(group.promised) for group in groups if not group.has_leader_ended)
@@ -181,6 +198,8 @@ class JobGroups:
 
     def note_end(self, result: Result, seconds: float | None, is_sealed: bool) -> None:
         """Note that *result* has succeeded after *seconds*, or has failed if that is None."""
+        if seconds is not None:
+            self._recent_seconds.append(seconds)
         group = self._groups.get(result.host or "", {}).get(result.name)
         if group is None:
             return

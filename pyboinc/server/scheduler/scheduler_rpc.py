@@ -223,9 +223,10 @@ class Scheduler:
             data = b""
         self._incoming.remove(file_name)
         is_wanted = leader.outcome == Outcome.SUCCESS or may_be_reported(leader)
-        for report in map(FollowerReport.from_bytes, group_format.unpack(data)):
-            if report is None or report.position >= len(group.followers):
-                break
+        parsed = map(FollowerReport.from_bytes, group_format.unpack(data))
+        reports = [each for each in parsed if each and each.position < len(group.followers)]
+        times = [report.seal.elapsed if report.seal else 0.0 for report in reports]
+        for number, report in enumerate(reports):
             job = group.followers[report.position]
             result = job.results[0]
             if report.seal is None:  # even if it is unwanted, so that it can be aborted
@@ -233,7 +234,8 @@ class Scheduler:
             if not (is_wanted and group.is_current) or host.is_removed:
                 continue
             if result.server_state == ServerState.UNSENT:
-                result = self._dispatcher.record_follower(job, leader)
+                started_at = self._jobs.now() - sum(times[number:])
+                result = self._dispatcher.record_follower(job, leader, started_at)
             if report.seal and result.host == host.name and may_be_reported(result):
                 self._record_follower_end(host, result, report, report.seal)
         groups.dissolve(host.name, leader.name)

@@ -7,6 +7,7 @@ from job_hosts.fake_client import Report, names_in_reply
 from servers import served_bench
 from servers.served_bench import INPUT, ServedBench, output
 
+from pyboinc.config.limits import MIN_ESTIMATED_FPOPS
 from pyboinc.slave.group_format import FollowerReport, pack, unpack
 from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 
@@ -75,11 +76,13 @@ def test_only_jobs_that_are_alike_share_a_task(bench, limits):
     assert followers_of(bench, client.tasks[LEADER]) == [2]
 
 
-def test_jobs_that_are_estimated_to_be_long_are_not_grouped(bench):
-    bench.create(4, fpops=1e12)
+@pytest.mark.parametrize(("fpops", "followers"), [(1e12, []), (MIN_ESTIMATED_FPOPS, [1, 2, 3])])
+def test_jobs_that_are_estimated_to_be_long_are_not_grouped(bench, fpops, followers):
+    """A master's own estimate has a minimum, which says only that its jobs are short."""
+    bench.create(4, fpops=fpops)
     client = bench.client()
     client.ask()
-    assert followers_of(bench, client.tasks[LEADER]) == []
+    assert followers_of(bench, client.tasks[LEADER]) == followers
 
 
 def test_each_follower_has_its_own_outcome_and_attempts(bench):
