@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from pathlib import Path
 
 import click
@@ -13,7 +12,7 @@ from sphinx.util.logging import getLogger
 
 import pyboinc
 from pyboinc.cli import main
-from pyboinc.cli.docs import ALIASES, INDEX_ENTRIES
+from pyboinc.cli.docs import INDEX_ENTRIES
 
 DOCS = Path(__file__).resolve().parent
 
@@ -92,27 +91,6 @@ def escape_wildcards(app: Sphinx, context: object, lines: list[str]) -> None:
     lines[:] = [line.replace("*", r"\*") for line in lines]
 
 
-REDIRECT = """<!doctype html>
-<meta charset="utf-8">
-<title>This page has moved</title>
-<script>location.replace("{url}" + (location.hash || "{fragment}"))</script>
-<noscript><meta http-equiv="refresh" content="0; url={url}{fragment}"></noscript>
-<a href="{url}{fragment}">This page has moved.</a>
-"""
-
-
-def write_redirects(app: Sphinx, error: Exception | None) -> None:
-    """Write a page for each alias, which leads to the page or section that it stands for."""
-    if error or app.builder.name != "html":
-        return
-    for alias, target in ALIASES.items():
-        page, _, anchor = target.partition("#")
-        # A section's ID on the site can differ from its anchor in Markdown.
-        fragment = "#" + app.env.metadata[page]["myst_slugs"][anchor][1] if anchor else ""
-        url = posixpath.relpath(f"{page}.html", posixpath.dirname(alias) or ".")
-        Path(app.outdir, f"{alias}.html").write_text(REDIRECT.format(url=url, fragment=fragment))
-
-
 def name_commands() -> None:
     """Give each command its name: sphinx-click would call them all after their function."""
     context = click.Context(main)
@@ -122,7 +100,6 @@ def name_commands() -> None:
 
 def setup(app: Sphinx) -> None:
     name_commands()
-    app.connect("build-finished", write_redirects)
     # Sphinx collects the downloads at priority 500.
     app.connect("doctree-read", replace_links_to_repository, priority=400)
     app.connect("doctree-read", refuse_downloads, priority=410)

@@ -125,7 +125,7 @@ def main() -> None:
     """Run Python jobs on BOINC, and test them locally first.
 
     Begin with `pyboinc init --pool my_app`, which creates a script with a process pool (without
-    --pool: a master and a slave), or read `pyboinc docs quickstart`.
+    --pool: a master and a slave), or read `pyboinc docs tutorial`.
 
     A batch is the jobs of one program.  DIR is that program's directory, by default the current
     one.

@@ -11,7 +11,7 @@ import click
 import pyboinc
 from pyboinc.cli.common.options import echo
 from pyboinc.errors import ConfigurationError
-from pyboinc.utils.parsing.spelling import nearest, suggest_name
+from pyboinc.utils.parsing.spelling import suggest_name
 
 _ONLY_ON_SITE = {
     "api": "run help(pyboinc) in Python",
@@ -19,69 +19,6 @@ _ONLY_ON_SITE = {
     "gallery": "see the directory examples in the repository",
 }
 """The pages that Sphinx generates from other files, each with what to do instead."""
-
-ALIASES = {
-    "answers": "testing#what-the-simulator-compares",
-    "app_versions": "volunteers#app-versions",
-    "batch_times": "figures#how-fast-batches-finish",
-    "caching": "reruns",
-    "changes": "reruns",
-    "checkpoint_rules": "checkpoints#rules-for-checkpoints",
-    "ci": "pytest#run-the-checks-in-ci",
-    "cores": "limits#use-several-cores",
-    "edits": "reruns",
-    "executor": "pools",
-    "exit_codes": "command_line#exit-codes",
-    "failed_jobs": "debugging#the-commands-in-detail",
-    "internals/decisions": "internals/protocol#a-masters-decisions-about-its-cache",
-    "internals/fidelity": "internals/project_model#fidelity-to-a-real-boinc-server",
-    "internals/guarantees": "job_directory#recovery-after-a-crash",
-    "internals/macos_testing": "architecture#how-macos-is-tested",
-    "internals/terms": "architecture#terms-in-the-source",
-    "job_rules": "validation#rules-for-validation",
-    "json_output": "command_line#json-output",
-    "lab_administration": "lab#look-after-the-lab",
-    "lab_keys": "lab#access-to-the-lab",
-    "lab_packages": "lab_members#packages-in-a-lab",
-    "lab_reference": "lab",
-    "lab_server": "lab#the-server",
-    "lab_software": "lab#python-and-packages-for-hosts",
-    "large_inputs": "file_transfer#send-large-inputs",
-    "missed_bugs": "testing#what-the-simulator-misses",
-    "network": "serve#a-server-on-the-network",
-    "output_files": "file_transfer#get-output-files-back",
-    "plan_accuracy": "figures#accuracy-of-plans",
-    "plan_policies": "simulated_hosts#servers-in-a-plan",
-    "plans": "planning#the-command-in-detail",
-    "pool_cache": "reruns",
-    "private_files": "pool_files#private-files",
-    "project_access": "public_project#access-to-the-project",
-    "project_maintenance": "public_project#maintenance",
-    "project_reference": "volunteers#jobs-on-a-project",
-    "project_setup": "volunteers#setup-in-detail",
-    "pytest_plugin": "pytest#the-fixtures-in-detail",
-    "scenarios": "faults#scenarios",
-    "secrets": "safety#keeping-secrets-off-hosts",
-    "server_security": "safety#web-pages-and-your-network",
-    "servers": "serve#rules-for-served-projects",
-    "shared_computers": "safety#other-users-of-your-computer",
-    "signing_keys": "public_project#signing-keys",
-    "simulate": "testing#checks-and-their-reports",
-    "simulated_programs": "testing#programs-in-the-simulator",
-    "slave_files": "programs#files-of-a-slave",
-}
-"""Further names for pages and their sections, which the site redirects too.
-
-Messages and bookmarks use these names, so none may be removed.
-"""
-
-_LAST_SECTIONS = {
-    "lab_server": "forward-jobs-to-a-boinc-project",
-    "project_maintenance": "many-volunteers",
-    "server_security": "labs",
-    "servers": "troubleshooting",
-}
-"""For an alias that stands for several consecutive sections, the anchor of the last one."""
 
 INDEX_ENTRIES = re.compile(r"<!-- index: (.*) -->")
 """A comment below a heading, with further words that find its section, here and on the site."""
@@ -98,7 +35,7 @@ _NOT_FOR_READERS = re.compile(r"^<!--.*-->\n", re.MULTILINE)
 @click.command(short_help="Show a page of the manual, or find a topic.")
 @click.argument("page", nargs=-1)
 def command(page: tuple[str, ...]) -> None:
-    """Show PAGE of the manual, as in `pyboinc docs quickstart`, or list the pages.
+    """Show PAGE of the manual, as in `pyboinc docs tutorial`, or list the pages.
 
     Other words find a topic, as in `pyboinc docs timeout`.
     """
@@ -111,40 +48,29 @@ def command(page: tuple[str, ...]) -> None:
     query = " ".join(page)
     name, _, anchor = query.partition("#")
     name = name.removeprefix("docs/").removesuffix(".md")  # as links in the pages spell it
-    last_anchor = anchor or _LAST_SECTIONS.get(name)
-    name, _, alias_anchor = ALIASES.get(name, name).partition("#")
     if name in _ONLY_ON_SITE:
         raise ConfigurationError(f"{name} is only on the site (make docs); {_ONLY_ON_SITE[name]}")
     if name in pages:
-        text = _read(pages[name], anchor or alias_anchor, last_anchor or alias_anchor)
+        text = _read(pages[name], anchor)
     elif topics := _find_topics(query, pages):
         name, _, anchor = topics[0].partition("#")
-        text = _read(pages[name], anchor, anchor)
+        text = _read(pages[name], anchor)
         if others := "".join(f"\n  pyboinc docs {topic}" for topic in topics[1:]):
             text = f"{text.rstrip()}\n\nSee also:{others}"
     else:
-        near = nearest(name, [*pages, *ALIASES])  # an alias is corrected, but not listed
-        suggestion = suggest_name(name, [near] if near else pages)
-        raise ConfigurationError(f"the manual has no page {query!r}; {suggestion}")
+        raise ConfigurationError(f"the manual has no page {query!r}; {suggest_name(name, pages)}")
     click.echo_via_pager(text)
 
 
-def _read(page: Path, first_anchor: str, last_anchor: str) -> str:
-    """Return the text of *page* from one section to another, or all of it for empty anchors."""
+def _read(page: Path, anchor: str) -> str:
+    """Return the section of *page* with that *anchor*, or else the whole page."""
     text = _NOT_FOR_READERS.sub("", page.read_text("utf-8"))
-    start, _ = _find_section(text, first_anchor)
-    _, end = _find_section(text, last_anchor)
-    return text[start:end]
-
-
-def _find_section(text: str, anchor: str) -> tuple[int, int]:
-    """Return where the section with that *anchor* starts and ends, or else the whole *text*."""
     headings = _HEADING.finditer(text)
     for heading in headings:
         if _anchor_of(heading[2]) == anchor:
             ends = (later.start() for later in headings if len(later[1]) <= len(heading[1]))
-            return heading.start(), next(ends, len(text))
-    return 0, len(text)
+            return text[heading.start() : next(ends, len(text))]
+    return text
 
 
 def _anchor_of(title: str) -> str:

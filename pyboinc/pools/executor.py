@@ -85,7 +85,7 @@ class ProcessPoolExecutor(concurrent.futures.ProcessPoolExecutor):
 
     With *private_files*, each call on this computer works in a copy of the project, and its changes
     are made to the real files when it ends.  *mp_context* is then ignored.  The rules are in
-    ``pyboinc docs pool_files#private-files``.
+    ``pyboinc docs files#private-files``.
     """
 
     _private_files = False

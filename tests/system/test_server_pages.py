@@ -231,8 +231,8 @@ def sessions(pages: Pages, root: Path, *, real_clients: bool) -> Iterator[tuple[
 
     The sessions that need a BOINC client are left out unless *real_clients* is true.
     """
-    quickstart = section((ROOT / "docs/quickstart.md").read_text(), "## Use all your cores")
-    _, script = blocks(quickstart)[0]  # the pages refer to it
+    example = section((ROOT / "docs/pools.md").read_text(), "## Use all your cores")
+    _, script = blocks(example)[0]  # the pages refer to it
     with closing(Office(root)) as office:
         for (page, heading), (reader, _) in pages.items():
             text = (ROOT / "docs" / page).read_text()

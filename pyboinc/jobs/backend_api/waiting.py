@@ -38,7 +38,7 @@ class WaitCause(StrEnum):
 class WaitReason(NamedTuple):
     """Why this many *jobs* are not running.  *text* is a sentence for the user.
 
-    *cause* is a word for programs, such as "memory"; ``docs/scheduling.md`` lists them.
+    *cause* is a word for programs, such as "memory"; ``docs/command_line.md`` lists them.
     """
 
     cause: str

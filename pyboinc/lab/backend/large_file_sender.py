@@ -87,7 +87,7 @@ class LargeFileSender:
         if size > limit:
             raise BackendError(
                 f"{name} is too large for a lab: {format_size(size)}, where the limit is "
-                f"{format_size(limit)}; pass large data as files (pyboinc docs file_transfer)"
+                f"{format_size(limit)}; pass large data as files (pyboinc docs files)"
             )
         if size <= _FIRST_PART_BYTES:
             return self._post(endpoint, fields, data)

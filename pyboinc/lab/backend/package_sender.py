@@ -222,7 +222,7 @@ class PackageSender:
             self._say_once(
                 f"packing your {package.name} ({format_size(size)}), which the lab can't fetch; "
                 "each run does that until the lab has it in an index "
-                "(pyboinc docs lab_members#large-packages)"
+                "(pyboinc docs packages#large-packages)"
             )
         search = CredentialSearch()
         with ZipFile(packed, "w") as wheel:

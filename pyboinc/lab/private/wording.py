@@ -13,7 +13,7 @@ _REPLACEMENTS = {
     r"run this program with the lab's Python \S+, or tell its administrator": "the cause",
     r"; tell its administrator|ask its administrator to ": "",
     r"; its administrator gets the command .* DIR": "",
-    r" \(pyboinc docs lab_members#large-packages\)": "",
+    r" \(pyboinc docs packages#large-packages\)": "",
     # Names.
     r"(?<=\w)#[0-9]+(?![^,;:) ])": "",  # the number in a computer's label
     r"no computer is attached to the lab": "no host is working yet",

@@ -222,5 +222,5 @@ def _warn_of_full_key(user_id: int, url: str) -> None:
         f"pyboinc: computers are already attached to account {user_id} at {url}. If an earlier "
         "version of a lab attached them, they keep the account's full key, which reads outputs and "
         "aborts batches. Replace the key in that case, and attach them again: see "
-        "pyboinc docs public_project#replace-an-account-key"
+        "pyboinc docs project_maintenance#replace-an-account-key"
     )

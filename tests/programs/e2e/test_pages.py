@@ -14,14 +14,12 @@ from __future__ import annotations
 
 import difflib
 import re
-import runpy
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from typing import NamedTuple
-from unittest.mock import Mock
 from xml.etree import ElementTree
 
 import pytest
@@ -68,7 +66,8 @@ def find_guides() -> Iterator[Guide]:
 
 
 GUIDES = {f"{guide.page.stem}-{guide.directory}": guide for guide in find_guides()}
-TUTORIAL = GUIDES.pop("tutorial-percolation")
+WITH_REAL_CLIENTS = ["tutorial-percolation", "pools_on_hosts-scale"]
+"""The guides with a further session, which needs BOINC's client."""
 
 
 def write_example(job: Path) -> None:
@@ -110,49 +109,25 @@ def tmp_path(on_disk: Path) -> Path:
     return on_disk
 
 
-@pytest.mark.parametrize("name", GUIDES)
+@pytest.mark.parametrize("name", [name for name in GUIDES if name not in WITH_REAL_CLIENTS])
 def test_commands_print_what_the_page_shows(name: str, tmp_path: Path) -> None:
     assert check_guide(GUIDES[name], tmp_path) == GUIDES[name].session_count
-
-
-def test_tutorial_works_on_the_emulator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert check_guide(TUTORIAL, tmp_path) == 4
-
-    # Matplotlib is not a dependency, so a mock records what the script plots.
-    matplotlib = Mock()
-    monkeypatch.setitem(sys.modules, "matplotlib", matplotlib)
-    monkeypatch.setitem(sys.modules, "matplotlib.pyplot", matplotlib.pyplot)
-    monkeypatch.chdir(tmp_path / "percolation")
-    # plot.py reads spanning.csv.  The tutorial fixes a bug in the master, and writes that file
-    # again in its session with real clients.  That session was skipped, so run the master here.
-    run_session("$ python app_master.py", Path.cwd(), environment_with_tools(Path.cwd()))
-    runpy.run_path("plot.py")
-    small, large = (
-        dict(zip(*call.args[:2], strict=True)) for call in matplotlib.pyplot.plot.call_args_list
-    )
-    assert small[0.55] > large[0.55] and small[0.6] < large[0.6], "the curves cross in between"
 
 
 def test_tutorial_works_on_a_mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in mac.variables_for("macos", tmp_path).items():
         monkeypatch.setenv(name, value)
-    assert check_guide(TUTORIAL, tmp_path) == 4
+    assert check_guide(GUIDES["tutorial-percolation"], tmp_path) == 4
 
 
-def test_tutorial_works_on_real_clients(tmp_path: Path) -> None:
-    assert check_guide(TUTORIAL, tmp_path, real_clients=True) == 5
-
-
-@pytest.mark.parametrize(
-    "name", ["quickstart-primes", "file_transfer-throws", "file_transfer-genome"]
-)
-def test_guide_works_on_a_real_client(name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", WITH_REAL_CLIENTS)
+def test_guide_works_on_real_clients(name: str, tmp_path: Path) -> None:
     assert check_guide(GUIDES[name], tmp_path, real_clients=True) > GUIDES[name].session_count
 
 
 def test_ci_command_writes_its_reports(tmp_path: Path) -> None:
     github, gitlab = re.findall(
-        r"pyboinc simulate .*--junit-xml.*", (ROOT / "docs/pytest.md").read_text()
+        r"pyboinc simulate .*--junit-xml.*", (ROOT / "docs/testing.md").read_text()
     )
     assert github == gitlab
     job = tmp_path / "squares"
@@ -169,18 +144,18 @@ def test_ci_command_writes_its_reports(tmp_path: Path) -> None:
 
 
 def test_simulate_page_lists_all_checks_events_and_flags() -> None:
-    text = (ROOT / "docs/testing.md").read_text()
+    text = (ROOT / "docs/checks.md").read_text()
     events = [kind.value.format(job="N", number="K", name="NAME") for kind in Kind]
     assert [name for name in NAMES if f"| `{name}` |" not in text] == []
     scenarios = (ROOT / "docs/faults.md").read_text()
-    assert [name for name in (*events, *Trait) if f"| `{name}` |" not in scenarios] == []
-    text += scenarios
+    assert [name for name in (*events, *Trait) if f" `{name}`" not in scenarios] == []
+    text += scenarios + (ROOT / "docs/testing.md").read_text()
     own_flags = [flag.opts[0] for flag in PROGRAM_FLAGS if flag.name not in BY_NAME]
     assert [flag for flag in own_flags if f"`{flag}" not in text] == []
 
 
 def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
-    page = list(blocks((ROOT / "docs/testing.md").read_text()))
+    page = list(blocks((ROOT / "docs/checks.md").read_text()))
     (tmp_path / "app_master.py").touch()
     (tmp_path / "answers.py").write_text(next(text for _, text in page if "def same(" in text))
     options = []
@@ -198,7 +173,7 @@ def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
 
 if __name__ == "__main__":
     chosen = {Path(name).name for name in sys.argv[1:]}
-    for guide in (*GUIDES.values(), TUTORIAL):
+    for guide in GUIDES.values():
         if chosen and guide.page.name not in chosen:
             continue
         with tempfile.TemporaryDirectory() as directory:

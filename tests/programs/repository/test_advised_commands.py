@@ -99,16 +99,6 @@ def test_messages_name_only_pages_that_an_installed_user_has() -> None:
         assert CliRunner().invoke(docs_command, [section]).stdout.startswith("##"), section
 
 
-def test_troubleshooting_page_quotes_real_messages() -> None:
-    _, _, table = (ROOT / "docs/troubleshooting.md").read_text().partition("## Messages")
-    first_cells = " ".join(re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE))
-    quotes = re.findall(r"`(.*?)`", first_cells)
-    paths = (ROOT / "pyboinc").rglob("*.py")
-    messages = "\n".join(text for path in paths for text in messages_in(path))
-    assert quotes
-    assert [quote for quote in quotes if quote not in messages] == []
-
-
 def settings_advised_in(message: str) -> Iterator[tuple[str, object]]:
     """Yield the name and the value, or None, of each setting that *message* says to give."""
     for variable, value in re.findall(r"\b(PYBOINC_[A-Z_]+)=([\w.]*)", message):

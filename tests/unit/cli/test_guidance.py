@@ -116,9 +116,9 @@ def test_signature_of_a_pool_names_its_parameters():
 
 def test_docs_lists_and_shows_the_pages():
     assert "command_line" in run_cli("docs").stdout
-    assert run_cli("docs", "docs/exit_codes.md").stdout.startswith("## Exit codes")
+    assert run_cli("docs", "docs/command_line.md").stdout.startswith("# Command line")
     assert run_cli("docs", "command_line.md#exit-codes").stdout.startswith("## Exit codes")
-    assert "exit_codes" in run_cli("docs", "exit_code").stderr
+    assert "did you mean command_line" in run_cli("docs", "comand_line").stderr
 
 
 def test_docs_offers_only_current_pages():
@@ -129,11 +129,9 @@ def test_docs_offers_only_current_pages():
 @pytest.mark.parametrize(
     ("page", "last_heading"),
     [
-        ("exit_codes", "### Exit codes of your program"),
-        ("command_line#exit-codes-of-your-program", "### Exit codes of your program"),
-        ("command_line#doctor", "### doctor"),
-        ("secrets", "### What the scan detects"),
-        ("server_security", "### Code and packages"),
+        ("command_line#exit-codes", "## Exit codes"),
+        ("command_line#json-output", "### simulate"),
+        ("command_line#status", "### status"),
     ],
 )
 def test_docs_stops_at_the_end_of_a_section(page, last_heading):
@@ -151,12 +149,12 @@ def test_docs_stops_at_the_end_of_a_section(page, last_heading):
         ("logs", "The log"),
         ("logging", "Printed output and log records"),
         ("cancel", "Cancel calls"),
-        ("conda", "Packages from conda or your system"),
-        ("pip", "Packages in a lab"),
+        ("conda", "Where a package comes from"),
+        ("pip", "Packages and programs"),
         ("proxy", "Use a proxy or HTTPS"),
-        ("memory", "How much memory does a job use?"),
-        ("OOM", "How much memory does a job use?"),
-        ("threads", "Use several cores"),
+        ("memory", "Memory and disk"),
+        ("OOM", "Memory and disk"),
+        ("threads", "Cores"),
         ("progress", "Progress and messages"),
         ("GPU", "GPUs"),
         ("slurm", "Run under Slurm"),
@@ -164,12 +162,13 @@ def test_docs_stops_at_the_end_of_a_section(page, last_heading):
         ("sbatch", "Run under Slurm"),
         ("hang", "Jobs that hang"),
         ("BrokenProcessPool", "Errors"),
-        ("pickle", "Arguments"),
+        ("pickle", "Arguments and results"),
         ("seed", "Random numbers"),
         ("cache", "Run a program again"),
         ("resume", "Run a program again"),
         ("environment variable", "Environment variables"),
         ("optuna", "SciPy, emcee, Optuna and joblib"),
+        ("exit codes", "Exit codes"),
         ("route", "Which route is mine?"),
     ],
 )
@@ -180,14 +179,14 @@ def test_docs_finds_a_topic_by_the_words_of_other_tools(words, heading):
 
 
 def test_docs_finds_a_word_that_is_only_in_the_text():
-    assert "buffersize" in run_cli("docs", "buffersize").stdout
+    assert "Wayland" in run_cli("docs", "wayland").stdout
 
 
 def test_docs_lists_further_topics_as_commands():
-    _, _, further = run_cli("docs", "memory").stdout.partition("See also:\n")
-    assert "  pyboinc docs limits#memory-and-disk\n" in further
+    _, _, further = run_cli("docs", "seed").stdout.partition("See also:\n")
+    assert "  pyboinc docs pytest#try-several-seeds-or-one-scenario\n" in further
     for line in further.splitlines():
-        assert "memory" in run_cli(*line.split()[1:]).stdout.partition("\n")[0].lower()
+        assert "seed" in run_cli(*line.split()[1:]).stdout.partition("\n")[0].lower()
 
 
 @pytest.mark.parametrize("words", ["", "?", "primes.py"])

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from source import ROOT
 
-from pyboinc.cli.docs import ALIASES, INDEX_ENTRIES, command
+from pyboinc.cli.docs import INDEX_ENTRIES, command
 from pyboinc.public_names import MODULE_BY_NAME
 
 # The directories whose Markdown files are checked.
@@ -38,17 +38,6 @@ def test_each_page_is_in_the_index() -> None:
     assert sorted(["index", *listed]) == sorted(pages)
 
 
-@pytest.mark.parametrize("alias", ALIASES)
-def test_alias_shows_its_page_or_section(alias: str) -> None:
-    name, _, anchor = ALIASES[alias].partition("#")
-    title = (ROOT / f"docs/{name}.md").read_text().partition("\n")[0]
-
-    first_line = CliRunner().invoke(command, [alias]).stdout.partition("\n")[0]
-
-    assert anchors(first_line) == ({anchor} if anchor else anchors(title))
-    assert not (ROOT / f"docs/{alias}.md").exists(), "its redirect would replace that page"
-
-
 def test_each_index_entry_finds_its_section() -> None:
     """An entry must be directly below its heading, and no other page or entry may hide it."""
     for page in ROOT.glob("docs/**/*.md"):
@@ -60,29 +49,15 @@ def test_each_index_entry_finds_its_section() -> None:
                 assert shown.partition("\n")[0] == heading, entry
 
 
-PAGES_WITHOUT_GUIDE = {
-    *("api", "architecture", "changelog", "command_line", "configuration", "figures", "glossary"),
-    *("job_directory", "pool_files", "pools_on_hosts", "safety", "scheduling", "simulated_hosts"),
-    *("data", "faults", "macos", "programs", "simulated_files", "troubleshooting"),
-}
-"""Every other page begins with a guide, so a new page is tested unless it is listed here."""
-
-GUIDES = sorted({page.stem for page in ROOT.glob("docs/*.md")} - PAGES_WITHOUT_GUIDE)
-
-GUIDE_ENDS = {
-    **dict.fromkeys(("libraries", "notebooks", "testing", "debugging", "planning"), "<!-- tested"),
-    "reruns": "<!-- tested",
-    "pytest": "## The fixtures in detail",
-    "lab": "## Hosts",
-    "volunteers": "## Jobs on a project",
-    "public_project": "## Signing keys",
-}
-"""The text at which a guide ends, if that is neither "## Rules for" nor the end of its page."""
+GUIDES = re.findall(
+    r"^\w+$", (ROOT / "docs/index.md").read_text().partition(":caption: Reference")[0], re.MULTILINE
+)
+"""The pages that the index lists before the reference."""
 
 
 @pytest.mark.parametrize("name", GUIDES)
 def test_guide_has_a_code_block_for_every_hundred_words(name: str) -> None:
-    page, *_ = (ROOT / f"docs/{name}.md").read_text().split(GUIDE_ENDS.get(name, "## Rules for"))
+    page, _, _ = (ROOT / f"docs/{name}.md").read_text().partition("\n## Details\n")
     prose, block_count = re.subn(r"^```.*?^```$", "", page, flags=re.DOTALL | re.MULTILINE)
     assert len(prose.split()) <= 100 * block_count
 

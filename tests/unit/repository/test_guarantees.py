@@ -13,14 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from runs.doc_sessions import section
 from source import ROOT
 
-PAGES = {
-    "guarantees": ("job_directory", "### What is not guaranteed"),
-    "safety": ("safety", "## Keeping secrets off hosts"),
-}
-"""For each list of tests: its page, and the heading of the section that is not listed."""
+PAGES = {"guarantees": "job_directory", "safety": "safety"}
+"""For each list of tests, the page whose tables have the statements."""
 
 
 def load_guarantees(page: str) -> list[dict[str, Any]]:
@@ -33,13 +29,10 @@ def load_guarantees(page: str) -> list[dict[str, Any]]:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_documented_guarantees_match_test_list(page: str) -> None:
-    name, unlisted = PAGES[page]
-    text = (ROOT / f"docs/{name}.md").read_text("utf-8")
-    guaranteed = text.replace(section(text, unlisted), "")
-    items = re.findall(r"^\* (.*(?:\n  .*)*)", guaranteed, flags=re.MULTILINE)
-    assert [re.sub(r"\s+", " ", item) for item in items] == [
-        entry["says"] for entry in load_guarantees(page)
-    ]
+    text = (ROOT / f"docs/{PAGES[page]}.md").read_text("utf-8")
+    tables = re.findall(r"^\| Subject \| Guarantee \|\n.*\n((?:\|.*\n)+)", text, re.MULTILINE)
+    statements = re.findall(r"^\| .*? \| (.*) \|$", "".join(tables), re.MULTILINE)
+    assert statements == [entry["says"] for entry in load_guarantees(page)]
 
 
 @functools.cache

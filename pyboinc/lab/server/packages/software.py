@@ -313,7 +313,7 @@ class BatchCatalogue(Catalogue):
         return (
             f"the PyTorch for {operating_system_of(platform)} ({platform}) has no CUDA, so it "
             "computes on the processor there; use a build with CUDA "
-            "(pyboinc docs lab_members#large-packages)"
+            "(pyboinc docs packages#large-packages)"
         )
 
     def _wheel_file(self, digest: str, size: int, md5: str) -> DownloadFile:

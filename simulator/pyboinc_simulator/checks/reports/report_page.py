@@ -40,7 +40,7 @@ def render(report: CheckReport, command: str) -> str:
         _table_of_checks(report.results.values()),
         (
             f"<footer>Made by pyboinc simulate with seed {report.options.seed}. "
-            "<code>pyboinc docs testing</code> explains the checks.</footer>"
+            "<code>pyboinc docs checks</code> explains the checks.</footer>"
         ),
     ]
     return _page(str(report.options.program), command, body)

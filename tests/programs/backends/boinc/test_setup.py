@@ -1104,8 +1104,8 @@ def test_interrupted_removal_is_completed(
 
 
 def test_documented_commands_replace_key(project: Path, tmp_path: Path) -> None:
-    """Runs the commands that docs/public_project.md gives for replacing a project's key."""
-    page = section((ROOT / "docs/public_project.md").read_text(), "### Replace a signing key")
+    """Runs the commands that docs/project_maintenance.md gives for replacing a project's key."""
+    page = section((ROOT / "docs/project_maintenance.md").read_text(), "## Replace a signing key")
     commands = re.findall(r"^pyboinc (\w+ .*)$", page, flags=re.MULTILINE)
     (tmp_path / "old").write_text(cached_key("first"))
     assert run_setup(project, "--public-key", tmp_path / "old").exit_code == 0

@@ -84,7 +84,7 @@ def test_reason_suits_a_user_without_root_and_cancels_nothing(cause, facts):
 
 def test_each_cause_has_a_row_and_is_documented():
     assert set(WaitCause) - {cause for cause, _ in ROWS} == {WaitCause.STOPPED}  # needs no facts
-    page = (ROOT / "docs/scheduling.md").read_text()
+    page = (ROOT / "docs/command_line.md").read_text()
     assert [cause for cause in WaitCause if f"`{cause}`" not in page] == []
 
 

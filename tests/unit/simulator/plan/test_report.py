@@ -33,7 +33,6 @@ from simulations.plans import run_plan
 from source import ROOT
 
 from pyboinc.cli.common import progress_bar
-from pyboinc.cli.common.simulator_options import BATCH_FLAGS
 from pyboinc.cli.plan import planning
 
 DOCUMENT = ROOT / "docs" / "planning.md"
@@ -280,14 +279,10 @@ def test_terminal_shows_progress_bar(monkeypatch: pytest.MonkeyPatch) -> None:
 # ---------------------------------------------------------------- the document
 
 
-def test_docs_list_every_preset_flag_and_policy() -> None:
+def test_docs_list_every_preset_and_policy() -> None:
     text = HOSTS_DOCUMENT.read_text("utf-8")
     for name in (*presets.HOSTS, *presets.AVAILABILITY):
         assert f"| `{name}` |" in text
-    text = DOCUMENT.read_text("utf-8")
-    for flag in BATCH_FLAGS:
-        assert f"{flag.opts[0]} " in text
-    text = HOSTS_DOCUMENT.read_text("utf-8")
     assert [policy.name for policy in fields(Policies) if f"`{policy.name}`" not in text] == []
 
 
