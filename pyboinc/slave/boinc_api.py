@@ -43,7 +43,7 @@ TEMPORARY_EXIT_FILE = "boinc_temporary_exit"
 LOCK_FILE = "boinc_lockfile"
 STDERR_FILE = "stderr.txt"
 TRICKLED_FILE = "pyboinc_trickled"  # our own: the task has sent a trickle-up message
-FOLLOWER_FILE = "pyboinc..follower"  # our own: the job is a follower (``group_format.py``)
+OPEN_GROUP_FILE = "pyboinc..open"  # our own: the server does not know yet which job is running
 JOB_FINISHED_FILE = "pyboinc..finished"
 """In a group, this takes the place of FINISHED_FILE, after which a client soon aborts the task."""
 UPLOAD_REQUEST_PREFIX = "boinc_ufr_"  # followed by the name of an output file in the slot
@@ -206,14 +206,21 @@ class Channels:
     def has_unread(self, channel: str) -> bool:
         return bool(self._memory[CHANNELS.index(channel) * CHANNEL_SIZE])
 
-    def receive(self, channel: str) -> str:
-        """Take the message out of *channel*; return "" if there is none."""
+    def peek(self, channel: str) -> str:
+        """Return the unread message in *channel*, or "" if there is none."""
         start = CHANNELS.index(channel) * CHANNEL_SIZE
         if not self._memory[start]:
             return ""
         text = self._memory[start + 1 : start + CHANNEL_SIZE].partition(b"\0")[0]
-        self._memory[start] = 0
         return text.decode("utf-8", "replace")
+
+    def receive(self, channel: str) -> str:
+        """Like :meth:`peek`, but take the message out."""
+        if not self.has_unread(channel):
+            return ""
+        text = self.peek(channel)
+        self._memory[CHANNELS.index(channel) * CHANNEL_SIZE] = 0
+        return text
 
 
 class CriticalSection:
@@ -267,7 +274,6 @@ class Task:
         self._last_checkpoint = -float("inf")
         # When the task would have started, had it never been stopped or paused.
         self._started_at = time.monotonic() - self.init_data.number("starting_elapsed_time")
-        self._may_seal = True
         self._peak_memory = 0  # the highest sample of all its processes together
         # (function that writes the checkpoint, CPU time when it was requested)
         self._waiting_checkpoint: tuple[Callable[[], None], float] | None = None
@@ -356,8 +362,8 @@ class Task:
 
     def send_trickle_up(self, message: bytes) -> None:
         """Have the client send the job's *message* to the project's server."""
-        if os.path.exists(os.path.join(self.slot, FOLLOWER_FILE)):
-            # The client would send it in the leader's name, so it goes with the job's outcome.
+        if os.path.exists(os.path.join(self.slot, OPEN_GROUP_FILE)):
+            # It would count as the leader's (``group_format.py``), so it goes with the outcome.
             write_bytes(os.path.join(self.slot, TRICKLED_FILE), message)
             return
         write_bytes(os.path.join(self.slot, TRICKLE_UP), message)
@@ -411,11 +417,12 @@ class Task:
     # -- messages and information from the client
 
     def receive(self, channel: str) -> str:
-        message = "" if self._channels is None else self._channels.receive(channel)
-        # However the task ends, the client will then report an error, or start the task again.
-        if "<abort/>" in message or "<quit/>" in message:
-            self._may_seal = False
-        return message
+        return "" if self._channels is None else self._channels.receive(channel)
+
+    def has_order(self, *orders: str) -> bool:
+        """Whether one of the client's *orders* is unread; without any, whether one is at all."""
+        unread = self._channels.peek("process_control_request") if self._channels else ""
+        return any(order in unread for order in orders) if orders else bool(unread)
 
     def pause(self, seconds: float) -> None:
         """Pause all processes of this task for *seconds*, or until the client sends a request.
@@ -531,11 +538,12 @@ class Task:
         if self.checkpoint_cpu_time:
             _write_stderr(CHECKPOINTED_LINE)
         self.report_peak_memory()
-        self.receive("process_control_request")
+        # However the task ends, the client will then report an error, or start the task again.
+        is_to_stop = self.has_order("<abort/>", "<quit/>")
         sealed = self.resolve(SEALED_OUTPUT)
         is_offered = sealed != os.path.join(self.slot, SEALED_OUTPUT)  # the slot has a soft link
         has_trickled = os.path.exists(os.path.join(self.slot, TRICKLED_FILE))
-        if not is_offered or not self._may_seal or has_trickled:
+        if not is_offered or is_to_stop or has_trickled:
             return
         output = self.resolve("out")
         try:

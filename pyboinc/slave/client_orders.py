@@ -67,9 +67,12 @@ class Watcher:
     def poll(self) -> None:
         """Handle a pending order; periodically report status and check the client and limits."""
         task = self._task
-        if "<suspend/>" in self._handle_next_order():
+        task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
+        if task.has_order():
+            # A job that has finished keeps this lock, and so leaves the order to its group.
             with task.critical:
-                self._stay_suspended()
+                if "<suspend/>" in self._handle_next_order():
+                    self._stay_suspended()
         now = time.monotonic()
         if now >= self._next_report:
             self._next_report = now + REPORT_SECONDS
@@ -94,8 +97,10 @@ class Watcher:
                 self._flush_and_exit(status)
 
     def _handle_next_order(self) -> str:
-        """Receive an order and return it; carry it out, unless it is to suspend or resume."""
-        self._task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
+        """Receive an order and return it; carry it out, unless it is to suspend or resume.
+
+        The caller holds ``task.critical``.
+        """
         order = self._task.receive("process_control_request")
         if "<reread_app_info/>" in order:
             try:
@@ -103,16 +108,14 @@ class Watcher:
             except OSError:
                 pass  # keep the data that was read earlier
         if "<quit/>" in order:
-            with self._task.critical:
-                try:
-                    # Write the slave's latest checkpoint, if that was put off until later.
-                    self._task.save_waiting_checkpoint()
-                except OSError:
-                    pass  # for example a full disk; the previous checkpoint is still intact
-                self._flush_and_exit(0)
+            try:
+                # Write the slave's latest checkpoint, if that was put off until later.
+                self._task.save_waiting_checkpoint()
+            except OSError:
+                pass  # for example a full disk; the previous checkpoint is still intact
+            self._flush_and_exit(0)
         if "<abort/>" in order:
-            with self._task.critical:
-                self._flush_and_exit(EXIT_ABORTED)
+            self._flush_and_exit(EXIT_ABORTED)
         return order
 
     def _flush_and_exit(self, status: int) -> NoReturn:

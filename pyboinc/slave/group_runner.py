@@ -1,9 +1,9 @@
 """Runs the jobs of a group (``group_format.py``) one after another, in the slot of their task.
 
 Each job gets the processes that a task of its own would have, and a slot without any trace of the
-jobs before it.  The group *closes* when time is up, a job has failed, or the outputs have grown
-large.  What has ended by then is uploaded at once, and a job that is still running continues.  The
-server gives the others to later tasks.
+jobs before it.  The group *closes* when time is up, a job has failed, the outputs have grown
+large, or the client wants the task to stop.  What has ended by then is uploaded at once, and a job
+that is still running continues.  The server gives the others to later tasks.
 
 The group's state is in the slot, under names that no server can create.  A task that is restarted
 resumes the job that was running, and starts no other.
@@ -11,6 +11,7 @@ resumes the job that was running, and starts no other.
 
 from __future__ import annotations
 
+import json
 import os
 import time
 from shutil import rmtree
@@ -20,8 +21,8 @@ from pyboinc.errors import SlaveError
 from pyboinc.slave import INPUT, OUTPUT, inline_input
 from pyboinc.slave.boinc_api import (
     FINISHED_FILE,
-    FOLLOWER_FILE,
     JOB_FINISHED_FILE,
+    OPEN_GROUP_FILE,
     STDERR_FILE,
     TRICKLED_FILE,
     Task,
@@ -39,14 +40,9 @@ from pyboinc.slave.group_format import (
 from pyboinc.slave.seal import SEALED_OUTPUT, Seal
 from pyboinc.system.task import task_system
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
-
-_STATE_PREFIX = "pyboinc..group_"
-_FIRST_NAMES = f"{_STATE_PREFIX}names"  # what the slot had before the leader
-_REPORT_PREFIX = f"{_STATE_PREFIX}report_"  # followed by the position of a follower that has ended
-_LEFT_RUNNING = f"{_STATE_PREFIX}running"  # the position of the one that ran when the group closed
+_OWN_PREFIX = "pyboinc..group_"
+_STATE_FILE = f"{_OWN_PREFIX}state"
+_REPORT_PREFIX = f"{_OWN_PREFIX}report_"  # followed by the position of a follower that has ended
 
 _MAX_WAITING_BYTES = 1_000_000  # of outputs; they count towards each job's disk limit
 
@@ -56,25 +52,41 @@ def run_group(slot: str) -> None:
     group = _Group(slot)
     if group.is_child_after_leader() or group.is_child_after_followers():
         return
-    group.finish()
+    write_bytes(os.path.join(slot, FINISHED_FILE), b"0\n")
+    os._exit(0)
+
+
+class _State:
+    """What a group must know after a restart."""
+
+    def __init__(self, slot: str) -> None:
+        self._path = os.path.join(slot, _STATE_FILE)
+        self.first_names = os.listdir(slot)
+        self.has_leader_ended = False
+        self.started = 0  # how many followers have; the slot is that of the last one
+        self.is_closed = False  # whether it has been while that one ran
+        saved = _read_if_present(self._path)
+        vars(self).update(json.loads(saved or b"{}"))
+        self.is_restored = bool(saved)
+
+    def save(self) -> None:
+        fields = "first_names", "has_leader_ended", "started", "is_closed"
+        saved = {name: getattr(self, name) for name in fields}
+        write_atomically(self._path, json.dumps(saved).encode())
 
 
 class _Group:
     def __init__(self, slot: str) -> None:
         self._slot = slot
         self._task = Task(slot)
-        self._is_restarted = os.path.exists(self._path(_FIRST_NAMES))
-        if not self._is_restarted:
-            write_atomically(self._path(_FIRST_NAMES), os.fsencode("/".join(os.listdir(slot))))
+        self._state = _State(slot)
         max_size, *self._inputs = unpack(read_bytes(self._task.resolve(INPUTS_FILE))) or [b""]
         if not max_size.isdigit():
             raise SlaveError("the inputs of this task's further jobs are damaged")
         self._max_file_size = int(max_size)
-        self._position = 0  # of the follower that runs, or is the next
-        while os.path.exists(self._report_path(self._position)):
-            self._position += 1
-        self._end = self._position  # the position at which no further follower starts
-        self._is_closed = os.path.exists(self._path(_LEFT_RUNNING))
+        self._count = 0  # how many followers may start
+        self._closing_time = 0.0
+        self._waiting_bytes = 0
 
     def _path(self, name: str) -> str:
         return os.path.join(self._slot, name)
@@ -82,54 +94,65 @@ class _Group:
     def _report_path(self, position: int) -> str:
         return self._path(f"{_REPORT_PREFIX}{position}")
 
-    def _left_running(self) -> int:
-        return int(read_bytes(self._path(_LEFT_RUNNING)))
-
     def is_child_after_leader(self) -> bool:
         """Run the leader unless it has ended, and decide how many followers may run."""
-        if os.path.exists(self._path(FOLLOWER_FILE)):
-            last = self._left_running() if self._is_closed else self._position
-            self._end = min(last + 1, len(self._inputs))
+        state = self._state
+        if state.has_leader_ended:
             return False
+        state.save()
         if self._fork_job():
             return True
-        sealed = self._task.resolve(SEALED_OUTPUT)
-        seal = Seal.at_end_of(_read_if_present(sealed))
-        count = count_followers(seal.elapsed) if seal and not self._is_restarted else 0
-        if not (count and self._clear_slot()):
-            self.finish()
-        write_bytes(self._path(FOLLOWER_FILE), b"")
-        self._end = min(count, len(self._inputs))
+        state.has_leader_ended = True
+        state.save()
+        seal = Seal.at_end_of(_read_if_present(self._task.resolve(SEALED_OUTPUT)))
+        if seal and not state.is_restored:
+            self._count = min(count_followers(seal.elapsed), len(self._inputs))
+            self._closing_time = time.monotonic() + CLOSING_SECONDS
         return False
 
     def is_child_after_followers(self) -> bool:
+        state = self._state
         os.environ.pop(inline_input.VARIABLE, None)
-        closing_time = time.monotonic() + (0 if self._is_restarted else CLOSING_SECONDS)
-        waiting_bytes = 0
-        while self._position < self._end:
-            # A client makes these links again whenever it starts the task.  They lead to the
-            # leader's files.
-            for name in (INPUT, OUTPUT, SEALED_OUTPUT):
-                if os.path.lexists(self._path(name)):
-                    os.unlink(self._path(name))
-            write_bytes(self._path(INPUT), self._inputs[self._position])
-            started_at = time.monotonic()
-            earlier_cpu_time = self._task.cpu_time()
-            if self._fork_job(Timer(closing_time - started_at, self._close_while_running)):
+        is_interrupted = state.started and not os.path.exists(self._report_path(state.started - 1))
+        if is_interrupted and self._is_child_after_follower():
+            return True
+        while self._may_start_another() and self._clear_slot():
+            write_bytes(self._path(OPEN_GROUP_FILE), b"")
+            state.started += 1
+            state.save()
+            if self._is_child_after_follower():
                 return True
-            report = self._report(time.monotonic() - started_at, earlier_cpu_time)
-            # In this order, no kill can leave one job's checkpoint to the next.
-            is_clear = self._clear_slot()
-            write_atomically(self._report_path(self._position), report.to_bytes())
-            self._position += 1
-            waiting_bytes += len(report.output)
-            may_continue = is_clear and report.output and waiting_bytes < _MAX_WAITING_BYTES
-            if self._is_closed or not may_continue:
-                break
-        if self._is_closed:
-            self._upload(OUTCOME_FILES[1], self._read_reports(self._left_running()))
-        else:
-            self._upload(OUTCOME_FILES[0], self._read_reports(0))
+        if state.is_closed:
+            self._upload(OUTCOME_FILES[1], self._read_reports(state.started)[-1:])
+        elif state.started:
+            self._upload(OUTCOME_FILES[0], self._read_reports(state.started))
+        return False
+
+    def _may_start_another(self) -> bool:
+        has_room = self._state.started < self._count and self._waiting_bytes < _MAX_WAITING_BYTES
+        is_to_stop = self._task.has_order("<suspend/>", "<quit/>", "<abort/>")
+        return has_room and not (self._state.is_closed or is_to_stop)
+
+    def _is_child_after_follower(self) -> bool:
+        """Run the last follower that has started, and save its report."""
+        position = self._state.started - 1
+        # A client makes these links again whenever it starts the task.  They are the leader's.
+        for name in (INPUT, OUTPUT, SEALED_OUTPUT):
+            self._remove(name)
+        write_bytes(self._path(INPUT), self._inputs[position])
+        started_at = time.monotonic()
+        earlier_cpu_time = self._task.cpu_time()
+        if self._fork_job(Timer(self._closing_time - started_at, self._close_while_running)):
+            return True
+        cpu_time = self._task.cpu_time() - earlier_cpu_time
+        seal = Seal(self._task.end_of_stderr(), time.monotonic() - started_at, cpu_time)
+        output = _read_if_present(self._path(OUTPUT))
+        trickle = _read_if_present(self._path(TRICKLED_FILE))
+        report = FollowerReport(position, seal, output, trickle)
+        write_atomically(self._report_path(position), report.to_bytes())
+        self._waiting_bytes += len(output)
+        if not output:  # the host may be at fault, and would fail all the others
+            self._count = 0
         return False
 
     def _fork_job(self, timer: Timer | None = None) -> bool:
@@ -145,22 +168,12 @@ class _Group:
             os._exit(max(status, 0))  # the client has stopped the task, or is to start it again
         return False
 
-    def _report(self, elapsed: float, earlier_cpu_time: float) -> FollowerReport:
-        cpu_time = self._task.cpu_time() - earlier_cpu_time
-        return FollowerReport(
-            self._position,
-            Seal(self._task.end_of_stderr(), elapsed, cpu_time),
-            _read_if_present(self._path(OUTPUT)),
-            _read_if_present(self._path(TRICKLED_FILE)),
-        )
-
     def _clear_slot(self) -> bool:
         """Remove what a job has left; return False if that is not possible."""
-        first_names = os.fsdecode(read_bytes(self._path(_FIRST_NAMES))).split("/")
-        kept = {*first_names, FOLLOWER_FILE, STDERR_FILE, TRICKLE_UP}
+        kept = {*self._state.first_names, STDERR_FILE, TRICKLE_UP}
         try:
             for name in os.listdir(self._slot):
-                if name not in kept and not name.startswith(("boinc_", _STATE_PREFIX)):
+                if name not in kept and not name.startswith(("boinc_", _OWN_PREFIX)):
                     self._remove(name)
             os.truncate(self._path(STDERR_FILE), 0)
         except OSError:
@@ -174,16 +187,18 @@ class _Group:
         elif os.path.lexists(path):
             os.unlink(path)
 
-    def _read_reports(self, first: int) -> list[bytes]:
-        return [read_bytes(self._report_path(each)) for each in range(first, self._position)]
+    def _read_reports(self, count: int) -> list[bytes]:
+        return [read_bytes(self._report_path(position)) for position in range(count)]
 
     def _close_while_running(self) -> None:
-        if self._is_closed:
+        state = self._state
+        if state.is_closed:
             return
-        running = FollowerReport(self._position).to_bytes()
-        self._upload(OUTCOME_FILES[0], [*self._read_reports(0), running])
-        write_atomically(self._path(_LEFT_RUNNING), b"%d" % self._position)
-        self._is_closed = True
+        running = FollowerReport(state.started - 1)
+        self._upload(OUTCOME_FILES[0], [*self._read_reports(running.position), running.to_bytes()])
+        state.is_closed = True
+        state.save()
+        self._remove(OPEN_GROUP_FILE)
 
     def _upload(self, name: str, reports: list[bytes]) -> None:
         data = pack(reports)
@@ -193,10 +208,6 @@ class _Group:
         if not os.path.exists(path):  # after a restart, the client may be uploading it
             write_atomically(path, data)
         self._task.request_upload(name)
-
-    def finish(self) -> NoReturn:
-        write_bytes(self._path(FINISHED_FILE), b"0\n")
-        os._exit(0)
 
 
 def _read_if_present(path: str) -> bytes:

@@ -141,6 +141,10 @@ wait_for_lock() {
     fail "another of your commands is using it; wait for that one, or stop it"
 }
 
+find_other_runs() {
+    if is_used_by_others; then answer ok found; else answer ok; fi
+}
+
 is_used_by_others() {
     for lock in "$place"/project-*/lock; do
         [ "$lock" -ef "$data/lock" ] || flock -n "$lock" true || return 0

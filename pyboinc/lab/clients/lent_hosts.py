@@ -292,6 +292,8 @@ class LentHost:
         port = shell.tunnel_port(lending.gate.port) if self._ssh_name else lending.gate.port
         is_running, state = await shell.call("claim", project.directory, self._owner, count=2)
         is_new = state == "new" or (state == "keyless" and bool(project.signing_key))
+        if not self.has_worked and await shell.call("find_other_runs", count=1) == ["found"]:
+            self._report("another of your runs is using it too; they share its cores and memory")
         self.downloads = (await shell.call("list_downloads", count=1))[0].split()
         if not facts.own_client:
             await self._provide_client(shell, facts.machine)

@@ -8,6 +8,7 @@ is a client's word for an instance.  For example, one request of a client is han
     batch_dispatcher.py    asks one dispatcher for its GPUs, and another for its cores
     dispatcher.py          chooses the next instances for that host
     eligibility.py         rules out the jobs that this host must not get
+    job_groups.py          adds further short jobs to a task
     scheduler_reply.py     writes the answer: "download these files, and run 1_17_0 and 1_18_0"
 
 The client then downloads files that :mod:`.files.catalogue` offers, and later sends each output to

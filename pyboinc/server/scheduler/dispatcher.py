@@ -304,6 +304,7 @@ class Dispatcher:
     def forget(self, host: Host) -> None:
         """Stop planning with *host*, because it will send no more requests."""
         self._hosts.pop(host.name, None)
+        self._groups.observe(host.name, listed=(), started=set())
         self._plan_expiry = 0.0
 
     def usage(self) -> Usage:

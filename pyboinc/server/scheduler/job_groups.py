@@ -28,7 +28,7 @@ from pyboinc.server.scheduler.protocol.scheduler_request import SchedulerRequest
 from pyboinc.shipping.archive.job_kind import JobKind
 from pyboinc.slave import MAX_OUTPUT, group_format
 from pyboinc.slave.seal import MAX_SEALED_BYTES
-from pyboinc.slave.status_reports import STATUS_VARIETY
+from pyboinc.slave.status_reports import OUTPUT_VARIETY
 from pyboinc.utils.filesystem.disk import AppendLog
 
 _MAX_DISTANCE = 256
@@ -38,14 +38,17 @@ _MAX_SKIPPED = 8  # jobs in a row that do not suit a group
 _MAX_INPUT_BYTES = 1_000_000  # of all followers together
 _PROMISE_SECONDS = 60.0  # after the task was sent, and again after its leader has ended
 _GROUPS_PER_CORE = 2
+_MIN_DELAY_BOUND = 600.0  # a follower has the deadline of its leader
 
 _LONG_FOLLOWER_KEY = "long follower of "
 
+GROUP_SUFFIX = "_g(?P<mask>[0-9a-f]{1,64})x[0-9a-f]{16}"
+"""Follows the leader's name.  Bit N of the *mask* is the job that comes N + 1 after the leader."""
+
 GROUP_FILE_PATTERN = re.compile(
     "(?P<leader>(?P<batch>[0-9]{1,9})_(?P<sequence>[0-9]{1,12})_0)"
-    "_g(?P<mask>[0-9a-f]{1,64})x[0-9a-f]{16}(?P<suffix>[.]in|r0|r1)"
+    f"{GROUP_SUFFIX}(?P<suffix>[.]in|r0|r1)"
 )
-"""In the *mask*, bit N stands for the job that comes N + 1 after the leader."""
 
 
 class GroupFile(NamedTuple):
@@ -73,15 +76,18 @@ class JobGroups:
         self._jobs = jobs
         self._spool = spool
         self._groups: dict[str, dict[str, _Group]] = {}  # by the names of host and leader
-        self._are_outputs_sealed = jobs.max_output >= MAX_SEALED_BYTES
+        self._was_last_output_sealed = True
         self._recent_seconds: deque[float] = deque(maxlen=8)  # of the latest successful jobs
-        self.max_file_size = min(jobs.max_output, MAX_OUTPUT)
+        self.max_file_size = min(jobs.max_output, MAX_OUTPUT)  # it is read into memory
         sql = "select name, value from served where name like ?"
         rows = jobs.store.execute(sql, (f"{_LONG_FOLLOWER_KEY}%",))
         self.long_followers: dict[str, str] = {
             key.removeprefix(_LONG_FOLLOWER_KEY): follower for key, follower in rows
         }
-        """The instance that a task has continued with after its group has closed, by the task."""
+        """The instance that a task has continued with after its group has closed, by the task.
+
+        It is empty if that job has gone to another task, or is not needed.
+        """
 
     # Forming groups.
 
@@ -115,7 +121,11 @@ class JobGroups:
         is_small = details.cores == 1 and not details.gpus
         is_first = len(job.results) == 1 and job.workunit.min_quorum == 1
         is_of_master = not JobKind.of(details.slave).is_pool
-        return self._are_outputs_sealed and is_small and is_first and is_of_master
+        # Followers run only after a sealed output, and all outputs must fit their files.
+        has_small_outputs = MAX_SEALED_BYTES <= self._jobs.max_output <= self.max_file_size
+        is_sealed = has_small_outputs and self._was_last_output_sealed
+        has_time = job.workunit.delay_bound >= _MIN_DELAY_BOUND
+        return is_small and is_first and is_of_master and is_sealed and has_time
 
     def _conditions(self, job: StoredJob) -> tuple[object, ...]:
         """Return what all jobs of one task have in common."""
@@ -200,11 +210,10 @@ class JobGroups:
         """Note that *result* has succeeded after *seconds*, or has failed if that is None."""
         if seconds is not None:
             self._recent_seconds.append(seconds)
+            self._was_last_output_sealed = is_sealed
         group = self._groups.get(result.host or "", {}).get(result.name)
         if group is None:
             return
-        if seconds is not None and not is_sealed:  # then no follower runs, and others may be alike
-            self._are_outputs_sealed = False
         count = group_format.count_followers(seconds) if seconds is not None and is_sealed else 0
         self._keep_promises(group, count)
         group.has_leader_ended = True
@@ -254,25 +263,33 @@ class JobGroups:
     # Followers that turn out to be long.
 
     def add_long_follower(self, leader: str, follower: str) -> None:
-        self.long_followers[leader] = follower
+        """Record what the task *leader* has continued with, unless that is known."""
         key = _LONG_FOLLOWER_KEY + leader
-        self._jobs.store.stage_statement(key, "replace into served values (?, ?)", (key, follower))
+        values = key, self.long_followers.setdefault(leader, follower)
+        self._jobs.store.stage_statement(key, "replace into served values (?, ?)", values)
+
+    def forget_task(self, name: str) -> None:
+        if self.long_followers.pop(name, None) is not None:
+            key = _LONG_FOLLOWER_KEY + name
+            self._jobs.store.stage_statement(key, "delete from served where name = ?", (key,))
 
     def with_long_followers(
         self, request: SchedulerRequest, find_result: Callable[[str], Result | None]
     ) -> SchedulerRequest:
         """Return *request* as it would be if each long follower were a task of its own."""
         listed = request.unfinished_tasks or ()
-        names = {task: self.long_followers[task] for task in listed if task in self.long_followers}
+        names = {
+            task: self.long_followers[task] for task in listed if self.long_followers.get(task)
+        }
         if not names:
             return request
         remaining = dict(request.seconds_remaining)
         for (task, _), seconds in request.seconds_remaining.items():
             if follower := find_result(names.get(task, "")):
                 remaining[follower.name, round(follower.report_deadline)] = seconds
-        trickles = [
+        trickles = [  # an output among them is the leader's
             replace(each, task=names[each.task])
-            if each.task in names and each.content_if(STATUS_VARIETY) is not None
+            if each.task in names and each.content_if(OUTPUT_VARIETY) is None
             else each
             for each in request.trickles
         ]

@@ -142,7 +142,7 @@ class Scheduler:
         for name in request.unfinished_tasks:
             reply.aborts[name] = self._abort_request(host, name)
         for name in reply.aborts.keys() & groups.long_followers.keys():
-            reply.aborts[name] = reply.aborts.pop(groups.long_followers[name], reply.aborts[name])
+            reply.aborts[name] = reply.aborts.pop(groups.long_followers[name], AbortRequest.NOW)
         reply.early_stops += sorted(self._jobs.unsent_stops.intersection(request.unfinished_tasks))
         self._jobs.unsent_stops.difference_update(reply.early_stops)
         return self._lost_results(host, {*request.unfinished_tasks, *reply.received_results})
@@ -166,6 +166,8 @@ class Scheduler:
             job = self._record_end(host, task)
             if job is not None and _has_failed(task):
                 self._dispatcher.faults.note_failure(host, job, task.stderr, request)
+            if self._project.find_result_of(host, task.name):
+                self._project.groups.forget_task(task.name)
             reply.received_results.append(task.name)
 
     def _record_trickle(self, host: Host, result: Result, trickle: ReportedTrickle) -> None:
@@ -222,21 +224,23 @@ class Scheduler:
         except FileNotFoundError, RejectedResult:
             data = b""
         self._incoming.remove(file_name)
-        is_wanted = leader.outcome == Outcome.SUCCESS or may_be_reported(leader)
+        has_task = leader.outcome == Outcome.SUCCESS or may_be_reported(leader)
+        is_wanted = has_task and group.is_current and not host.is_removed
         parsed = map(FollowerReport.from_bytes, group_format.unpack(data))
         reports = [each for each in parsed if each and each.position < len(group.followers)]
         times = [report.seal.elapsed if report.seal else 0.0 for report in reports]
         for number, report in enumerate(reports):
             job = group.followers[report.position]
             result = job.results[0]
-            if report.seal is None:  # even if it is unwanted, so that it can be aborted
-                groups.add_long_follower(leader.name, result.name)
-            if not (is_wanted and group.is_current) or host.is_removed:
-                continue
-            if result.server_state == ServerState.UNSENT:
+            is_new = is_wanted and result.server_state == ServerState.UNSENT
+            if is_new:
                 started_at = self._jobs.now() - sum(times[number:])
                 result = self._dispatcher.record_follower(job, leader, started_at)
-            if report.seal and result.host == host.name and may_be_reported(result):
+            is_own = is_wanted and result.host == host.name
+            if report.seal is None:
+                is_needed = is_new or (is_own and result.outcome == Outcome.SUCCESS)
+                groups.add_long_follower(leader.name, result.name if is_needed else "")
+            elif is_own and may_be_reported(result):
                 self._record_follower_end(host, result, report, report.seal)
         groups.dissolve(host.name, leader.name)
 

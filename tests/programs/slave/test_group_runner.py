@@ -14,6 +14,7 @@ from pyboinc.slave.seal import Seal
 SLAVE = b"""
 import os, signal, time
 from pyboinc import *
+from pyboinc import slave
 
 order = pyboinc_get_input()
 found = pyboinc_load_checkpoint(), os.listdir(), os.listdir(os.environ["TMPDIR"])
@@ -30,6 +31,11 @@ if order == "trickle":
 while order == "wait" and not os.path.exists("../../../go"):
     time.sleep(0.01)
 pyboinc_return_output([order, *found])
+if order.startswith("<"):
+    task = slave.current().task
+    task.critical.enter()  # as at the job's end
+    task._channels.send("process_control_request", order)
+    time.sleep(0.2)  # the job's own thread looks for orders meanwhile
 """
 
 START = """
@@ -152,3 +158,18 @@ def test_killed_task_keeps_the_outcomes_of_its_followers(group, tmp_path):
     task.run()
     outputs = [each.output for each in task.reports(0) + task.reports(1) if each.seal]
     assert [decode(each)[:2] for each in outputs] == [["second", None], ["wait", "wait"]]
+
+
+def test_restarted_task_starts_no_further_job(group):
+    """Its slot may have what the last one has left."""
+    task = group("first", "raise", "never")
+    task.run()
+    task.run()
+    assert [report.position for report in task.reports(0) + task.reports(1)] == [0]
+
+
+@pytest.mark.parametrize("order", ["suspend", "quit", "abort"])
+def test_order_that_comes_as_a_job_ends_closes_the_group(group, order):
+    task = group("first", f"<{order}/>", "never")
+    task.run()
+    assert len(task.reports()) == 1

@@ -101,7 +101,6 @@ def test_quit_and_abort_wait_for_writes(
     with task.critical, task.critical:
         thread = threading.Thread(target=poll_until_exit, args=[task])
         thread.start()
-        until(lambda: not client.is_unread("process_control_request"))
         thread.join(0.05)
         assert exit_statuses == []
     thread.join(TIMEOUT)
@@ -114,9 +113,8 @@ def test_finished_task_ignores_client_messages(client: Client, exit_statuses: li
     client.send("<abort/>")
     thread = threading.Thread(target=poll_until_exit, args=[task])
     thread.start()
-    until(lambda: not client.is_unread("process_control_request"))
     thread.join(0.05)
-    assert exit_statuses == []
+    assert exit_statuses == [] and client.is_unread("process_control_request")
     # finish() took this lock for good.  Release it, so that the thread can end.
     task.critical.__exit__()
     thread.join(TIMEOUT)

@@ -44,10 +44,6 @@ def test_seal_has_what_a_report_would_bring(client: Client) -> None:
 OBSTACLES: dict[str, Callable[[Client, Task], object]] = {
     "the server offers no such file": lambda client, _: (client.slot / SEALED_OUTPUT).unlink(),
     "an order to abort is unread": lambda client, _: client.send("<abort/>"),
-    "it has been read": lambda client, task: (
-        client.send("<abort/>"),
-        task.receive("process_control_request"),
-    ),
     "the task will be restarted": lambda client, _: client.send("<quit/>"),
     "a trickle may be on its way": lambda _, task: task.report_trickle_up(),
     "another process has sent it": lambda client, _: Task(str(client.slot)).report_trickle_up(),

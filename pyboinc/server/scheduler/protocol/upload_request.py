@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from pyboinc.errors import RejectedRequest
+from pyboinc.server.scheduler.job_groups import GROUP_SUFFIX
 from pyboinc.server.scheduler.protocol.tag_scanner import (
     NAME,
     Declarations,
@@ -35,7 +36,7 @@ MAX_OVERHEAD = MAX_HEADER_SIZE + len(_DATA_TAG)  # the bytes of a request beside
 
 _NAME_PATTERN = re.compile(
     "(pyboinc_[0-9a-f]{1,32}_)?[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}"
-    f"({OUTPUT_SUFFIX}|{SEALED_SUFFIX}|_g[0-9a-fx]{{1,81}}r[01])",
+    f"({OUTPUT_SUFFIX}|{SEALED_SUFFIX}|{GROUP_SUFFIX}r[01])",
     re.ASCII,
 )
 """Matches the name of an output file, BATCH_JOB_INSTANCE and a suffix, such as ``1_17_0_r0``.

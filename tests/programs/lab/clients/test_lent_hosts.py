@@ -276,5 +276,5 @@ def test_projects_share_a_computer_but_each_has_one_client(install, tmp_path):
                 await host.task
 
     asyncio.run(asyncio.wait_for(lend_three_times(), 60))
-    (line,) = reports
-    assert "another of your commands is using it" in line
+    assert "they share its cores" in reports[0]
+    assert "another of your commands is using it" in reports[-1]

@@ -8,6 +8,7 @@ from servers import served_bench
 from servers.served_bench import INPUT, ServedBench, output
 
 from pyboinc.config.limits import MIN_ESTIMATED_FPOPS
+from pyboinc.server.batch_database.trickles import load_for_job
 from pyboinc.slave.group_format import FollowerReport, pack, unpack
 from pyboinc.slave.seal import MAX_SEALED_BYTES, Seal
 
@@ -151,8 +152,18 @@ def _fall_silent(bench, group):
     bench.work.review()
 
 
+def _end_long_leader(bench, group):
+    group.end_leader(seconds=6)
+
+
+def _leave(bench, group):
+    group.end_leader()
+    group.client.more = "<pyboinc_goodbye>1</pyboinc_goodbye>"
+    group.client.ask()
+
+
 @pytest.mark.parametrize(
-    "event", [_fail_leader, _lose_task, _fall_silent, lambda bench, group: group.end_leader(6)]
+    "event", [_fail_leader, _lose_task, _fall_silent, _end_long_leader, _leave]
 )
 def test_followers_that_do_not_run_go_to_others_without_a_trace(bench, event):
     group = Group(bench)
@@ -187,11 +198,13 @@ def test_long_follower_is_in_progress_until_its_outcome_arrives(bench):
     group.end_leader()
     group.upload(ended(0), FollowerReport(1))
     bench.reopen()
-    assert "<result>" not in group.client.ask(), "it has not been lost"
+    group.client.trickles[1] = LEADER, "<variety>pyboinc</variety>\nearly"
+    assert not re.search("<result>|abort", group.client.ask()), "it has not been lost"
     assert bench.states(2) == [("IN_PROGRESS", "INIT")]
     group.upload(ended(1, seconds=3600, trickle=b"<variety>pyboinc</variety>\nhi"), number=1)
     assert bench.states(2) == SUCCESS
-    assert bench.jobs.store.execute("select text from trickle") == [("hi",)]
+    job_id = bench.jobs.store.find_job("1_2").workunit.id
+    assert [each.text for each in load_for_job(bench.jobs.store, job_id)] == ["early", "hi"]
     bench.check()
 
 
@@ -201,6 +214,18 @@ def test_cancelled_long_follower_has_its_task_aborted(bench):
     group.upload(FollowerReport(0))
     bench.jobs.cancel()
     assert list(names_in_reply(group.client.ask(), "result_abort")) == [LEADER]
+
+
+def test_long_follower_that_has_gone_to_another_host_has_its_task_aborted(bench):
+    group = Group(bench, jobs=2)
+    group.end_leader()
+    bench.reopen()
+    bench.client(cpid="2" * 32).ask()
+    group.upload(FollowerReport(0))
+    assert list(names_in_reply(group.client.ask(), "result_abort")) == [LEADER]
+    group.client.ask()
+    bench.reopen()
+    assert bench.project.groups.long_followers == {}
 
 
 def test_long_follower_is_sent_again_if_its_task_ends_without_it(bench):
