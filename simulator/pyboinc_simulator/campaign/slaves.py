@@ -318,11 +318,20 @@ class Slaves:
         if self.debugger or self.is_sampling or slave_exit.output_file is None:
             return False
         earlier = [key for key in self._probes if key[0].slave == job.slave]
-        if not may_fork(probe, [self._probes[key] for key in earlier]):
+        results = [self._probes[key] for key in earlier]
+        first = next((key for key in earlier if key[1].traits == probe.traits), None)
+        if not may_fork(
+            probe, results, is_proven=first is not None and self._is_unaffected(*first)
+        ):
             return False
         if job.slave not in self._forked_slaves and any(starmap(self._is_like_a_fork, earlier)):
             self._forked_slaves.add(job.slave)
         return job.slave in self._forked_slaves
+
+    def _is_unaffected(self, job: DistinctJob, probe: Probe) -> bool:
+        """Whether *job* has met none of the traits of that earlier *probe*, and has not changed."""
+        has_contact = any(map(self._probes[job, probe].observed, probe.traits))
+        return probe == Probe(probe.traits) and not has_contact and self._is_like_a_fork(job, probe)
 
     def _is_like_a_fork(self, job: DistinctJob, probe: Probe) -> bool:
         """Whether a new interpreter has returned in that *probe* what a fork does.
@@ -335,7 +344,8 @@ class Slaves:
             return False
         if output == self.read_output(slave_exit):
             return True
-        is_worth_testing = probe == Probe() and slave_exit.work_seconds < _SHORT_JOB_SECONDS
+        is_short = slave_exit.work_seconds < _SHORT_JOB_SECONDS
+        is_worth_testing = is_short and probe == Probe(probe.traits)
         return is_worth_testing and self._varies_like_forks(job, output)
 
     def _varies_like_forks(self, job: DistinctJob, output: bytes | None) -> bool:

@@ -36,6 +36,7 @@ from pyboinc_simulator.probes.blas import variables_for_other_kernel
 from pyboinc_simulator.probes.probe import (
     CLOCK_READINGS,
     CLOCK_TRAITS,
+    FOREIGN_TRAITS,
     Interruption,
     Probe,
     ProbeObservation,
@@ -55,6 +56,11 @@ PROCESS_MODULE = "pyboinc_simulator.probes.probe_process"
 
 _FORKED_HASH_SEEDS = HASH_SEED, HASH_SEED + 1
 """Each needs a fork server, whose memory pays off only for the first start and the first resume."""
+
+_TRAITS_OF_FORKS = frozenset({*CLOCK_TRAITS, Trait.FIXED_PID})
+"""Only the user's code sees a fake clock or ID, but a package can meet other traits on import."""
+
+_TRAITS_OF_PROVEN_FORKS = _TRAITS_OF_FORKS | {*FOREIGN_TRAITS, Trait.FIXED_RANDOM}
 
 _STEPS_THAT_NEED_OWN_IMPORT = (
     SlaveStep.WRITE_ON_IMPORT,
@@ -101,10 +107,13 @@ class ProbeResult:
         ]
 
 
-def may_fork(probe: Probe, earlier: Sequence[ProbeResult]) -> bool:
-    """Whether *probe* can skip the import of packages, given the *earlier* probes of its job."""
-    # Only the user's code sees a fake clock or ID, but a package can meet other traits on import.
-    if {*probe.traits} - {*CLOCK_TRAITS, Trait.FIXED_PID} or probe.other_job is not None:
+def may_fork(probe: Probe, earlier: Sequence[ProbeResult], is_proven: bool = False) -> bool:
+    """Whether *probe* can skip the import of packages, given the *earlier* probes of its slave.
+
+    It *is_proven* if a new interpreter has had the same traits, and was not affected by them.
+    """
+    allowed = _TRAITS_OF_PROVEN_FORKS if is_proven else _TRAITS_OF_FORKS
+    if not allowed.issuperset(probe.traits) or probe.other_job is not None:
         return False
     return bool(earlier) and not any(
         result.observed(step) for result in earlier for step in _STEPS_THAT_NEED_OWN_IMPORT

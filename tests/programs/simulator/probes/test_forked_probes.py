@@ -115,6 +115,30 @@ def test_job_is_forked_only_if_a_new_interpreter_returns_the_same_apart_from_tim
 
 
 @pytest.mark.linux
+@pytest.mark.parametrize(
+    ("traits", "output", "is_forked"),
+    [
+        (FOREIGN_TRAITS, "0", True),
+        ((Trait.FIXED_RANDOM,), "datetime.datetime.now().timestamp()", True),
+        ((Trait.FIXED_RANDOM,), "len(os.urandom(1))", False),
+        ((Trait.TIME_ZONE,), "time.localtime(0).tm_min", False),
+        ((Trait.LAST_BITS,), "0", False),
+    ],
+    ids=["foreign host", "varying output", "contact", "changed output", "trait of no fork"],
+)
+def test_set_of_traits_needs_one_interpreter_unless_it_affects_the_job(
+    tmp_path, traits, output, is_forked
+):
+    source = "import datetime, os, sys, time, pyboinc\nprint('colorsys' in sys.modules)\n"
+    with closing(Slaves(tmp_path / "slaves", 1, "fork", 1_000)) as slaves:
+        slaves.prepare_workers(["colorsys"])
+        job = job_of(slaves, tmp_path, f"{source}pyboinc.pyboinc_return_output({output})")
+        slaves.probe(job, Probe())
+        results = [slaves.probe(job._replace(occurrence=n), Probe(traits)) for n in range(2)]
+    assert [result.stderr.split()[0] for result in results] == ["False", str(is_forked)]
+
+
+@pytest.mark.linux
 def test_write_of_a_package_on_import_is_observed(tmp_path, monkeypatch):
     (tmp_path / "library").mkdir()
     (tmp_path / "library/logs_on_import.py").write_text("open('import.log', 'w').close()")
