@@ -246,7 +246,7 @@ class Campaign:
 
     @cached_property
     def _known_outcomes(self) -> KnownOutcomes:
-        return KnownOutcomes(self.slaves, self.baseline())
+        return KnownOutcomes(self.program, self.slaves, self.baseline())
 
     def run_locally(self, workers: LocalWorkers) -> SimulatedRun:
         """Run the program on the emulator instead of a simulated project.

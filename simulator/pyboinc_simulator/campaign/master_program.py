@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pyboinc.errors import PyboincError
 from pyboinc.master.program_lookup import Program, find_module
+from pyboinc.master.program_runner import needs_public_names
 from pyboinc.shipping.analysis.program_modules import ProgramModules
 from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository.survey import checkout_of
@@ -45,6 +46,10 @@ class MasterProgram:
     @property
     def _program(self) -> Program:
         return Program(self.path, self.module, self.console_script)
+
+    def needs_public_names(self) -> bool:
+        """Whether it is a script that uses PyBOINC's names without importing them."""
+        return self._program.is_script and needs_public_names(self.path.read_bytes(), self.path)
 
     def working_directories(self, is_started_here: bool) -> list[Path]:
         """Return the real paths of the directories to start in, the likelier one first.

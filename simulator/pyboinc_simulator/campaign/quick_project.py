@@ -14,6 +14,7 @@ from typing import Any
 
 from pyboinc.jobs.backend_api import Failure, failure_to_bytes
 from pyboinc.worker.channel import Channel
+from pyboinc_simulator.campaign.master_program import MasterProgram
 from pyboinc_simulator.campaign.masters.master_report import MasterReport
 from pyboinc_simulator.campaign.masters.quick_master import (
     INJECTED_FAILURE,
@@ -39,7 +40,7 @@ class NeedsRealRun(NoEnd):
 class KnownOutcomes:
     """Finds the job for a call among those of the *baseline*, and keeps its outcome in memory."""
 
-    def __init__(self, slaves: Slaves, baseline: SimulatedRun) -> None:
+    def __init__(self, program: MasterProgram, slaves: Slaves, baseline: SimulatedRun) -> None:
         self.slaves = slaves
         self._by_slave = {os.path.basename(call.job.slave): call for call in baseline.calls}
         self._by_input = {
@@ -53,15 +54,23 @@ class KnownOutcomes:
         self._pool_jobs = {
             key: job for job, keys in reversed(list(enumerate(self._calls_of_jobs))) for key in keys
         }
-        self._package = baseline.last_exit.report.package
+        self._report = baseline.last_exit.report
+        self._needs_public_names = program.needs_public_names()
         self.any_call = baseline.calls[0]
 
     def start_for(self, scenario: Scenario) -> QuickStart:
         jobs = (self._calls_of_jobs[event.job or 0] for event in scenario.find(Kind.FAILS))
         # A pool splits a failed job of several calls, and tries them again.
         failing = [keys[0] for keys in jobs if len(keys) == 1]
-        modules = sorted(self.slaves.modules)
-        return QuickStart(str(scenario), modules, self._package, self._pool_jobs, failing)
+        return QuickStart(
+            scenario.to_message(),
+            sorted(self.slaves.modules),
+            self._report.package,
+            self._needs_public_names,
+            self._report.redirected_variables,
+            self._pool_jobs,
+            failing,
+        )
 
     def call_for(self, slave: str, data: bytes) -> ObservedCall:
         name = os.path.basename(slave)

@@ -8,10 +8,11 @@ from 0 in the order in which the program submits them.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import Enum
+from typing import Any
 
 from pyboinc.config.faults import ACCOMPANYING_KINDS, ENDING_KINDS
 from pyboinc.errors import ConfigurationError
@@ -160,6 +161,14 @@ class Scenario:
         if not events:
             raise ConfigurationError('the scenario is empty; write one like "job 3 fails"')
         return cls(events)
+
+    @classmethod
+    def from_message(cls, events: Iterable[Sequence[Any]]) -> Scenario:
+        return cls.of(*(Event(Kind[kind], *fields) for kind, *fields in events))
+
+    def to_message(self) -> list[tuple[str, int | None, int, str]]:
+        """Return the events as built-in types, which a master reads much sooner than their text."""
+        return [(event.kind.name, event.job, event.number, str(event.name)) for event in self]
 
     def __str__(self) -> str:
         return ", then ".join(map(str, self.events))

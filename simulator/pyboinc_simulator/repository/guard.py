@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from importlib.machinery import PathFinder
@@ -86,18 +86,22 @@ def wrap_functions() -> None:
         _watch_unwrapped_functions()
 
 
-def install(view: View, is_job: bool) -> None:
-    """Guard this process and its children, unless it is guarded already."""
+def install(view: View, is_job: bool, variables: Iterable[str] = os.environ) -> list[str]:
+    """Guard this process and its children, unless it is guarded already.
+
+    Paths in the named environment *variables* are led to the mirror.  Return those that had any.
+    """
     if _GUARD.redirector is not None:
-        return
+        return []
     if view.has_mounts:
         with UNOBSERVED:
             _GUARD.is_covered = mounts.cover_originals(view)
     _redirect(view, is_job)
-    for name, value in list(os.environ.items()):
-        if (translated := translate(value)) != value:
-            os.environ[name] = translated
+    values = {name: translate(os.environ[name]) for name in variables if name in os.environ}
+    changed = {name: value for name, value in values.items() if value != os.environ[name]}
+    os.environ.update(changed)
     os.environ.update(view.startup_variables(is_job))
+    return list(changed)
 
 
 def confine() -> None:

@@ -23,7 +23,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum, auto
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import filterfalse, islice
 from pathlib import Path
 
@@ -91,8 +91,11 @@ class Redirector:
         self._tops = [*map(view.mirrored, view.trees), view.scratch]
         self._folded_trees = [(tree, tree.casefold()) for tree in (view.mirror, *view.trees)]
         self._unredirected = self._fixed_directories()
-        trees = "".join(f"{re.escape(tree)}|" for tree in view.trees)
-        self._path_pattern = re.compile(rf"""(?<![\w./~}})-])(?:{trees}/(?!/))[^\s:"';,\0]*""")
+
+    @cached_property
+    def _path_pattern(self) -> re.Pattern[str]:
+        trees = "".join(f"{re.escape(tree)}|" for tree in self.view.trees)
+        return re.compile(rf"""(?<![\w./~}})-])(?:{trees}/(?!/))[^\s:"';,\0]*""")
 
     def _fixed_directories(self) -> set[str]:
         """Return the directories through which ``os.path.realpath`` passes for most paths."""

@@ -131,6 +131,8 @@ class MasterReport(NamedTuple):
     """Whether the program has run to its end, whatever exit code PyBOINC has given it then."""
     package: str = ""
     """The package that the program is in."""
+    redirected_variables: Sequence[str] = ()
+    """The environment variables that had paths into the repository when the master started."""
 
 
 class _EmptyInput(io.RawIOBase):

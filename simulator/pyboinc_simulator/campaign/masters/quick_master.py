@@ -57,13 +57,16 @@ _BUFFERED_FILES = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
 
 
 class QuickStart(NamedTuple):
-    """What a quick run needs: its *scenario* as text, and what the baseline has found out."""
+    """What a quick run needs: its *events*, and what the baseline has found out."""
 
-    scenario: str
+    events: Sequence[Sequence[Any]]
+    """The result of ``Scenario.to_message``."""
     modules: Sequence[str]
     """The user's modules whose classes may occur in outputs."""
     package: str
     """The package that the program is in."""
+    needs_public_names: bool
+    redirected_variables: Sequence[str]
     pool_jobs: Mapping[bytes, int]
     """The first job of each of the pools' calls, by its key."""
     failing_calls: Sequence[bytes]
@@ -74,6 +77,7 @@ def install(channel: Channel, scenario: Scenario, start: QuickStart, is_killed: 
     vars(phases)["Master"] = partial(QuickMaster, channel, scenario, start.modules, is_killed)
     # These would parse the program and scan all modules, which takes as long as a small run.
     vars(program_runner)["package_name_of"] = lambda *_: start.package
+    vars(program_runner)["needs_public_names"] = lambda *_: start.needs_public_names
     for module in program_runner, run_start:
         vars(module)["prepare_run"] = lambda: None
 

@@ -136,7 +136,8 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     """
     start = MasterStart(*request.start)
     view = View.load(request.view)
-    guard.install(view, is_job=False)
+    quick = None if start.quick is None else QuickStart(*start.quick)
+    redirected = guard.install(view, False, quick.redirected_variables if quick else os.environ)
     guard.confine()
     arguments = [guard.translate(argument) for argument in request.arguments]
     observer = MasterObserver(request.directory)
@@ -168,8 +169,12 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
                 needed_settings=public_settings.lacking(),
                 superseded_jobs=public_settings.superseded_jobs,
             )
-        report = report._replace(changed_variables=changed_variables(variables_log))
-        channel.send([LAST_MESSAGE, *report._replace(digests=dict(digests))])
+        report = report._replace(
+            changed_variables=changed_variables(variables_log),
+            digests=dict(digests),
+            redirected_variables=redirected,
+        )
+        channel.send([LAST_MESSAGE, *report])
 
     kill_point = KillPoint(*start.kill_point) if start.kill_point else None
 
@@ -180,8 +185,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     on_results(0)
     steps = _MasterStepCounter(kill_point, send_report, observer, on_results, view.mirror)
     # Watching each SQL statement takes time, so only the runs that need the writes do it.
-    is_quick = start.quick is not None
-    if kill_point and (kill_point.is_at_write or kill_point.is_at_result) and not is_quick:
+    if kill_point and (kill_point.is_at_write or kill_point.is_at_result) and not quick:
         locate = observer.callers_location
         observer.writes = MasterWrites(scratch, kill_point, locate, steps.die_before)
         guard.FUNCTIONS.on_connect = observer.writes.on_connect
@@ -190,9 +194,9 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     if start.local_workers:
         use_workers(LocalWorkers(start.local_workers), variables_log)
         observer.record_own_output()
-    elif start.quick is not None:
+    elif quick:
         disk.before_step = steps.count
-        _install_quick_engines(channel, QuickStart(*start.quick), bool(kill_point), recording)
+        _install_quick_engines(channel, quick, bool(kill_point), recording)
     else:
         disk.before_step = steps.count
         _count_calls_as_steps(channel)
@@ -229,14 +233,14 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         if recorder is not None:
             recorder.save(recording)
         steps.end()
-        if is_quick:
+        if quick:
             quick_master.exit_at_once(exit_code)
 
 
 def _install_quick_engines(
     channel: Channel, start: QuickStart, is_killed: bool, recording: Path
 ) -> None:
-    scenario = Scenario.parse(start.scenario) if start.scenario else Scenario()
+    scenario = Scenario.from_message(start.events)
     quick_master.install(channel, scenario, start, is_killed)
     if start.pool_jobs:
         # This is slow to import, and only pools need it.

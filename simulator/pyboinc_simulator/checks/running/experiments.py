@@ -65,6 +65,9 @@ _SLOWDOWN = 10
 _GRACE_SECONDS = 20.0
 """A run is stuck after this long without activity, plus _SLOWDOWN times the baseline's time."""
 
+SHORT_GRACE_SECONDS = 2.0
+"""That for a run whose hanging would prove nothing, such as a quick one."""
+
 _JOB_GROWTH = 10
 _SPARE_JOBS = 1000
 """A run is endless if it submits this many jobs, plus _JOB_GROWTH times those of the baseline."""
@@ -352,6 +355,12 @@ class Experiments:
             self.after_runs(self._runs[key])
         return self._runs[key]
 
+    def run_quickly(self, scenario: Scenario) -> SimulatedRun:
+        """Imitate *scenario* without the real engine; raise ``NoEnd`` if that fails."""
+        self.budget.spend(0.0)
+        with self.limited_by_baseline(SHORT_GRACE_SECONDS):
+            return self.campaign.run_quickly(scenario)
+
     def finished_run(self, scenario: Scenario) -> SimulatedRun | None:
         """Return the earlier run of *scenario*; None if there was none, or it did not end."""
         return self._runs.get((scenario, frozenset()))
@@ -441,10 +450,20 @@ class Experiments:
         repeats = [repeat.answer for repeat in self.repeats_for(run)]
         if not self.compare(self.baseline.answer, run.answer, repeats).change:
             return False
+        if self._is_still_steady():
+            return True
         with self.limited_by_baseline():
             later = self.campaign.run_scenario(Scenario())
         repeats += [later.answer] * self.has_baseline_exit_code(later)
         return bool(self.compare(self.baseline.answer, run.answer, repeats).change)
+
+    def _is_still_steady(self) -> bool:
+        """Whether a quick run has the baseline's answer, so that a repeat would mask nothing."""
+        with suppress(NoEnd):
+            later = self.run_quickly(Scenario())
+            is_same = not compare(self.baseline.answer, later.answer).change
+            return is_same and self.has_baseline_exit_code(later)
+        return False
 
     def repeats_for(self, run: SimulatedRun) -> list[SimulatedRun]:
         """Return the repeats that show what varies in *run* without being caused by its faults."""

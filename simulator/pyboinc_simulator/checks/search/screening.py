@@ -22,9 +22,6 @@ from pyboinc_simulator.checks import failed_job
 from pyboinc_simulator.checks.order import inputs_of
 from pyboinc_simulator.checks.running.experiments import Experiments
 
-_GRACE_SECONDS = 2.0
-"""A quick run is given up early, because a real run then decides whether it hangs."""
-
 _WAITING_WEIGHT = 0.25
 """Time in which a master waits costs less than processor time, and depends more on the load."""
 
@@ -63,25 +60,20 @@ class Screen:
         """Two runs, so that what varies by itself is masked; none if they would mislead."""
         experiments = self._experiments
         with suppress(NoEnd):
-            runs = [self._run_quickly(Scenario()) for _ in range(2)]
+            runs = [experiments.run_quickly(Scenario()) for _ in range(2)]
             if not experiments.judge(runs[0]).change:
                 return runs
         return []
 
-    def _run_quickly(self, scenario: Scenario) -> SimulatedRun:
-        experiments = self._experiments
-        experiments.budget.spend(0.0)
-        with experiments.limited_by_baseline(_GRACE_SECONDS):
-            return experiments.campaign.run_quickly(scenario)
-
     def _run(self, scenario: Scenario) -> SimulatedRun | NoEnd:
         if scenario not in self._runs:
-            slaves = self._experiments.campaign.slaves
+            experiments = self._experiments
+            slaves = experiments.campaign.slaves
             computed = slaves.finished_seconds
             began = time.monotonic()
             run: SimulatedRun | NoEnd
             try:
-                run = (self._run_quickly if self.is_quick else self._experiments.run)(scenario)
+                run = (experiments.run_quickly if self.is_quick else experiments.run)(scenario)
                 own = max(run.cpu_seconds, _WAITING_WEIGHT * run.seconds)
             except NoEnd as error:
                 run = error
