@@ -24,3 +24,6 @@ around_call: Callable[[Callable[..., object]], None] | None = None
 has_one_worker = False
 has_new_worker_for_each_call = False
 """These override a pool's arguments, to find out whether its calls affect one another."""
+
+needs_own_worker: Callable[[], bool] | None = None
+"""Says whether the local job that starts now gets a new worker, which runs no other job."""

@@ -31,6 +31,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.reduction import DupFd
 from typing import Any, NamedTuple
 
+from pyboinc.pools import simulation_hooks
 from pyboinc.pools.local import job_process
 from pyboinc.pools.local.local_runner import LocalRunner
 from pyboinc.pools.local.spawning.program_import import ProgramImporter
@@ -236,9 +237,12 @@ class Workers:
         idle_workers = (worker for worker in self._workers if worker.jobs_left and not worker.order)
         gpu = order.request.gpu if self._has_gpu else None
         worker = next((worker for worker in idle_workers if worker.gpu == gpu), None)
-        if worker is None:
+        is_alone = simulation_hooks.needs_own_worker and simulation_hooks.needs_own_worker()
+        if worker is None or is_alone:
             worker = self._start_worker(is_spare=False, gpu=gpu)
             self._workers.append(worker)
+        if is_alone:
+            worker.jobs_left = 1
         while self._spare_workers:
             self._spare_workers -= 1
             self._workers.append(self._start_worker(is_spare=True))

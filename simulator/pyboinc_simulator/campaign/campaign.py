@@ -216,7 +216,7 @@ class Campaign:
         """Imitate *scenario*; raise ``NoEnd`` if that fails.
 
         The scenario may order the results, fail jobs, kill the master at a result or at its end,
-        change the date, and give the master traits.
+        change the date, give the master traits, and let calls share a worker.
         """
         began = time.monotonic()
         self.watchdog.begin_run()
@@ -232,7 +232,7 @@ class Campaign:
                 master = MasterProcess(self.program, server, self.files, self._directory, start)
                 exits.append(_serve(master, project))
                 if project.has_unknown_call:
-                    raise NeedsRealRun("the baseline has not made one of its calls")
+                    raise NeedsRealRun("one of its calls can be neither replayed nor computed")
             answer = self._answer_of(exits)
         finally:
             self.files.end(is_baseline=False)
@@ -248,13 +248,20 @@ class Campaign:
     def _known_outcomes(self) -> KnownOutcomes:
         return KnownOutcomes(self.program, self.slaves, self.baseline())
 
-    def run_locally(self, workers: LocalWorkers) -> SimulatedRun:
+    def run_locally(self, workers: LocalWorkers, calls: Sequence[int] = ()) -> SimulatedRun:
         """Run the program on the emulator instead of a simulated project.
 
-        A pool's calls then see the user's files, unlike on a volunteer's computer.
+        A pool's calls then see the user's files, unlike on a volunteer's computer.  If *calls* are
+        given, only those may share a worker, and they run in that order.
         """
         return self._run(
-            OneFastComputer(), FaultPlan(), Scenario(), (), "locally", local_workers=workers.value
+            OneFastComputer(),
+            FaultPlan(),
+            Scenario(),
+            (),
+            "locally",
+            local_workers=workers.value,
+            ordered_calls=calls,
         )
 
     def run_with_files(self, files: Mapping[str, bytes]) -> SimulatedRun:
@@ -286,6 +293,7 @@ class Campaign:
         undone: Collection[str] = (),
         files: Mapping[str, bytes] | None = None,
         local_workers: str = "",
+        ordered_calls: Sequence[int] = (),
         is_baseline: bool = False,
     ) -> SimulatedRun:
         """Perform one run: start the master, and restart it after each kill until it ends.
@@ -322,6 +330,7 @@ class Campaign:
                 start = first_start._replace(
                     kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
                     entropy=entropy,
+                    ordered_calls=list(ordered_calls),
                     records_pools=is_baseline,
                     is_like_baseline=not (kills or entropy or files or first_start.traits),
                 )

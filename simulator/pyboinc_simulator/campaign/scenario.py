@@ -35,7 +35,8 @@ class Kind(Enum):
     In NAN and FAR_OFF, ``{name}`` says which number in the output is replaced.  In RESUMED_BEFORE
     and RESUMED_AFTER, it is an action of the slave, at whose ``{number}``-th occurrence the job is
     killed, as in "checkpoint 2".  ALONE runs a job as a probe without any disturbance.  ALIKE
-    extends the events of one job's probe to other jobs.
+    extends the events of one job's probe to other jobs.  In SHARED_WORKER, ``{name}`` lists calls
+    of the program's pools in the order in which they run, as in "7, 2" or "9 to 0".
     """
 
     REVERSED = "results arrive in reverse order"
@@ -60,6 +61,7 @@ class Kind(Enum):
     AFTER_KILLED_JOB = "job {job} runs where job {number} was killed"
     BESIDE_JOB = "job {job} runs beside job {number}"
     ALIKE = "the first {number} jobs run like job {job}"
+    SHARED_WORKER = "calls {name} share a worker"
     MASTER_HAS = "the master has {name}"
     SLOW = "results take a day"
     NEW_DAY = "the date changes after {number} results"
@@ -71,6 +73,7 @@ class Kind(Enum):
     OTHER_SEEDS = "the master draws other random numbers"
     SAME_SEEDS = "the master keeps its random numbers"
     ALL_WRONG = "every job returns other numbers"
+    NEW_WORKERS = "every call gets a new worker"
 
 
 ORDER_KINDS = frozenset({Kind.REVERSED, Kind.SHUFFLED, Kind.FIRST, Kind.LAST})
@@ -96,7 +99,7 @@ _ALLOWED_NAMES: dict[Kind, Iterable[str]] = {
 }
 """The values that ``{name}`` may have, for the kinds that restrict it."""
 
-_EVENT_START = r"job |(?:the )?master |the first |the date |the clock |results |every |jobs "
+_EVENT_START = r"job |(?:the )?master |the first |the date |the clock |results |every |jobs |calls "
 _SEPARATOR_PATTERN = re.compile(rf"\s*(?:[;,]|\bthen\b)\s*(?={_EVENT_START}|then |$)")
 _ALTERNATIVE_SPELLINGS = {
     r"^master ": "the master ",
@@ -107,6 +110,7 @@ _ALTERNATIVE_SPELLINGS = {
     r" is wrong$": " returns a wrong output",
     r" fails for good$": " fails",
 }
+_CALLS_PATTERN = re.compile(r"\d{1,9}(?: to \d{1,9}|(?:, ?\d{1,9})+)")
 _FIELD_PATTERNS = {"job": r"(?P<job>\d+)", "number": r"(?P<number>\d+)", "name": r"(?P<name>.+)"}
 
 
@@ -118,6 +122,14 @@ class Event:
     job: int | None = None
     number: int = 0
     name: str = ""
+
+    @classmethod
+    def of_shared_worker(cls, calls: Sequence[int]) -> Event:
+        """Return the event in which two or more *calls* run in one worker, in that order."""
+        first, last = calls[0], calls[-1]
+        is_range = len(calls) > 2 and list(calls) == list(_range_of(first, last))
+        name = f"{first} to {last}" if is_range else ", ".join(map(str, calls))
+        return cls(Kind.SHARED_WORKER, name=name)
 
     def __str__(self) -> str:
         text = self.kind.value.format(job=self.job, number=self.number, name=self.name)
@@ -189,6 +201,14 @@ class Scenario:
     def master_traits(self) -> list[str]:
         return [event.name for event in self.find(Kind.MASTER_HAS)]
 
+    @property
+    def shared_calls(self) -> Sequence[int]:
+        """The calls that share a worker, in their order there."""
+        for event in self.find(Kind.SHARED_WORKER):
+            first, is_range, last = event.name.partition(" to ")
+            return _range_of(int(first), int(last)) if is_range else [*map(int, first.split(","))]
+        return ()
+
     def probe_of(self, job: int) -> Probe | None:
         """Return the probe that carries out the events for *job*; None if it needs no probe."""
         events = self.find(*PROBE_KINDS, job=job)
@@ -209,6 +229,10 @@ class Scenario:
         return Probe(traits, interruptions, 0, next(other_jobs, None)) if events else None
 
 
+def _range_of(first: int, last: int) -> range:
+    return range(first, last + 1) if first <= last else range(first, last - 1, -1)
+
+
 def _parse_event(phrase: str) -> Event:
     text = phrase
     for spelling, standard in _ALTERNATIVE_SPELLINGS.items():
@@ -222,6 +246,8 @@ def _parse_event(phrase: str) -> Event:
                 raise ConfigurationError(f'"{phrase}": {suggest_name(name, _ALLOWED_NAMES[kind])}')
             if name in _INTERRUPTIBLE_STEPS and kind in PROBE_KINDS and not int(fields["number"]):
                 raise ConfigurationError(f'"{phrase}": {name}s are numbered from 1')
+            if kind is Kind.SHARED_WORKER and not _CALLS_PATTERN.fullmatch(name):
+                raise ConfigurationError(f'"{phrase}": name the calls as in "7, 2" or "0 to 9"')
             if kind in WRITE_KILL_KINDS and not int(fields["number"]):
                 raise ConfigurationError(f'"{phrase}": writes are numbered from 1')
             return Event(

@@ -2,7 +2,7 @@
 
 The check reports jobs that always fail and a master that crashes.  For a program that uses a pool,
 it also compares the simulated answer (the one *on volunteers*) with that of a real, *local* run on
-the emulator.
+the emulator, and lets its calls share workers (``shared_worker.py``).
 
 After all other checks, :func:`check_answer_was_compared` reports if nothing that they have compared
 depends on the results.  That part of the answer may have been *masked*, that is, left out of
@@ -27,7 +27,7 @@ from pyboinc_simulator.answers.lines import words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.campaign.watchdog import NoEnd
-from pyboinc_simulator.checks import portability, protection
+from pyboinc_simulator.checks import portability, protection, shared_worker
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.local_comparison import compare_with_local_run
@@ -175,8 +175,10 @@ def _describe_run(baseline: SimulatedRun) -> str:
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     """Run the job that ``--scenario`` names on its own, so that a debugger can stop in it.
 
-    Return a finding if that job has failed in the baseline.
+    Return a finding if that job has failed in the baseline, or if a shared worker matters.
     """
+    if scenario.find(Kind.SHARED_WORKER):
+        return shared_worker.examine(experiments, scenario, NAME)
     jobs = JobExperiments(experiments)
     job = jobs.job_of(scenario)
     jobs.probe(job, scenario.probe_of(job) or Probe())

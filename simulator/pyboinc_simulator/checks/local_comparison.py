@@ -15,14 +15,13 @@ from dataclasses import replace
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list
 from pyboinc_simulator.answers.compare import Comparison
 from pyboinc_simulator.answers.files_written import contents_of
-from pyboinc_simulator.answers.generated_names import pattern_of
 from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.campaign.watchdog import NoEnd
-from pyboinc_simulator.checks import portability, shared_host
+from pyboinc_simulator.checks import portability, shared_worker
 from pyboinc_simulator.checks.causes import random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.experiments import (
@@ -32,16 +31,17 @@ from pyboinc_simulator.checks.running.experiments import (
     exit_text,
 )
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
-from pyboinc_simulator.checks.running.varying_outputs import only_reports_times
-from pyboinc_simulator.probes.probe import Probe
+from pyboinc_simulator.checks.running.local_runs import (
+    calls_vary,
+    only_times_vary,
+    run_locally,
+    run_serially,
+    without_call_side_effects,
+)
 
 _TITLE = "the answer on volunteers is not the one that you get locally"
-_LEAK_TITLE = "the answer depends on which calls share a worker"
 _LOCAL_DIFFERS = "the local answer differs from that on volunteers"
 _SHARED_VARIABLE_ADVICE = "check whether a call changes a variable that later calls read"
-
-_GRACE_SECONDS = 2.0
-"""Calls that wait for one another never end in one worker, which is no bug."""
 
 _MAX_NAMES_SHOWN = 5
 _MAX_JOBS_SEARCHED = 30
@@ -49,41 +49,27 @@ _MAX_JOBS_SEARCHED = 30
 
 def compare_with_local_run(experiments: Experiments, result: CheckResult) -> Finding | None:
     """Return a finding if the answers differ, or tell *result* why that can't be decided."""
-    full_local_run = _run_locally(experiments)
-    local = _without_call_side_effects(experiments, full_local_run)
+    full_local_run = run_locally(experiments)
+    local = without_call_side_effects(experiments, full_local_run)
     if local.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
         title = f"locally the program ends with {exit_text(local.last_exit.exit_code)}"
         evidence = end_of_stderr(local.last_exit.stderr)
         finding = Finding(result.name, Severity.ERROR, title, evidence=evidence)
-        return _explain_by_workers(experiments, finding)
+        return shared_worker.explain(experiments, finding)
     compared = experiments.judge(local)
     if compared.change.alters_answer:
         compared = experiments.judge(local, _runs_with_other_durations(experiments))
     if not experiments.check_values_differ(compared):
         if reason := _overlooked_difference(experiments, full_local_run):
             result.incomplete.append(f"{_LOCAL_DIFFERS}: {reason}")
-        return _find_leaked_state(experiments, result)
+        return None
     return _examine_difference(experiments, full_local_run, compared.comparison, result)
-
-
-def _find_leaked_state(experiments: Experiments, result: CheckResult) -> Finding | None:
-    """Let all calls share one worker, because the local run may have kept the wrong ones apart."""
-    work_seconds = experiments.campaign.slaves.finished_seconds
-    for workers in experiments.extras([LocalWorkers.ONE], result, work_seconds):
-        with suppress(NoEnd), experiments.limited_by_baseline(_GRACE_SECONDS):
-            shared = _run_serially(experiments, workers)
-            if shared.last_exit.report.changed_variables:
-                finding = _explain_by_workers(
-                    experiments, Finding(result.name, Severity.ERROR, _LEAK_TITLE)
-                )
-                return finding if finding.cause else None
-    return None
 
 
 def _runs_with_other_durations(experiments: Experiments) -> list[SimulatedRun]:
     """Return a run that reveals the calls' durations in the answer, if nothing else varies."""
     try:
-        if not (_calls_vary(experiments) and _only_times_vary(experiments)):
+        if not (calls_vary(experiments) and only_times_vary(experiments)):
             return []
     except NotObserved:  # the jobs are too long to be repeated, so the difference stands
         return []
@@ -96,7 +82,7 @@ def _overlooked_difference(experiments: Experiments, local: SimulatedRun) -> str
         return ""
     if only_local := _kinds_only_in(local, experiments.baseline):
         # Random words, as in a temporary file's name, make a new kind of line in each run.
-        again = _kinds_only_in(_run_locally(experiments), experiments.baseline)
+        again = _kinds_only_in(run_locally(experiments), experiments.baseline)
         for kind, action in only_local.items():
             if kind in again:
                 return f"only a local run {action}; {_SHARED_VARIABLE_ADVICE}"
@@ -120,12 +106,12 @@ def _examine_difference(
     experiments: Experiments, full_local_run: SimulatedRun, first: Comparison, result: CheckResult
 ) -> Finding | None:
     """Return an error for the difference in the *first* comparison, or make *result* incomplete."""
-    local = _without_call_side_effects(experiments, full_local_run)
+    local = without_call_side_effects(experiments, full_local_run)
     # A second local run shows what varies anyway, such as a time or a process ID; that is masked.
     # What local calls print is missing from the baseline.  Passing it as `printed_earlier` (meant
     # for the lines of a killed master) lets the comparison fill in such missing lines.
     baseline = experiments.baseline.answer
-    second_local_answer = _without_call_side_effects(experiments, _run_locally(experiments)).answer
+    second_local_answer = without_call_side_effects(experiments, run_locally(experiments)).answer
     comparison = experiments.compare(
         local.answer, replace(baseline, printed_earlier=local.answer.printed), [second_local_answer]
     )
@@ -141,15 +127,15 @@ def _examine_difference(
         with experiments.explaining():
             if explained := _explain_by_files(experiments, error, full_local_run):
                 return explained
-        if not _calls_vary(experiments):
-            return _explain_by_workers(experiments, error)
+        if not calls_vary(experiments):
+            return shared_worker.explain(experiments, error)
         doubt = f", and calls return something else each time; {_SHARED_VARIABLE_ADVICE}"
     elif comparison.masked:
         doubt = f", and from one local run to the next; {_advice_on_varying_runs(experiments)}"
     else:
         doubt = f"; {_SHARED_VARIABLE_ADVICE}"
     change = _describe_first_change(first)
-    finding = _explain_by_workers(experiments, replace(finding, evidence=(f"locally: {change}",)))
+    finding = shared_worker.explain(experiments, replace(finding, evidence=(f"locally: {change}",)))
     if finding.cause:
         return finding
     is_only_order = depends_on_order and _has_same_values_with_one_worker(experiments)
@@ -171,7 +157,7 @@ def _describe_first_change(comparison: Comparison) -> str:
 def _has_same_values_with_one_worker(experiments: Experiments) -> bool:
     """Their order may still differ, because ``as_completed`` keeps finished futures in a set."""
     with experiments.limited_by_baseline():
-        serial = _run_serially(experiments, LocalWorkers.ONE)
+        serial = run_serially(experiments, LocalWorkers.ONE)
     return experiments.judge(serial).change is not ChangeKind.VALUE
 
 
@@ -186,21 +172,6 @@ def _advice_on_varying_runs(experiments: Experiments) -> str:
     return _SHARED_VARIABLE_ADVICE
 
 
-def _varying_jobs(jobs: JobExperiments) -> list[int]:
-    """Return the sampled jobs that return a different value each time that they run."""
-    sample = (job for job, *_ in jobs.sample())
-    return [job for job in sample if jobs.probe(job, Probe()).output != jobs.output_of(job)]
-
-
-def _calls_vary(experiments: Experiments) -> bool:
-    return bool(_varying_jobs(JobExperiments(experiments)))
-
-
-def _only_times_vary(experiments: Experiments) -> bool:
-    jobs = JobExperiments(experiments)
-    return all(only_reports_times(jobs, job) for job in _varying_jobs(jobs))
-
-
 def _explain_by_files(
     experiments: Experiments, finding: Finding, local: SimulatedRun
 ) -> Finding | None:
@@ -213,7 +184,7 @@ def _explain_by_files(
     only_local = {name: written[name] for name in of_calls}
     if only_local:
         answer = experiments.campaign.run_with_files(only_local).answer
-        expected = _without_call_side_effects(experiments, local).answer
+        expected = without_call_side_effects(experiments, local).answer
         if not experiments.compare(expected, answer).change.alters_answer:
             names = shorten_list(sorted(only_local), _MAX_NAMES_SHOWN)
             cause = (
@@ -232,71 +203,3 @@ def _explain_by_files(
                 root_check=missed.check,
             )
     return None
-
-
-def _explain_by_workers(experiments: Experiments, finding: Finding) -> Finding:
-    """Return *finding* with what is learned from local runs that make one call at a time."""
-    with experiments.explaining(), experiments.limited_by_baseline():
-        shared = _run_serially(experiments, LocalWorkers.ONE)
-        if not experiments.judge(shared).change.alters_answer:
-            hint = "with one worker the answers agree; look for something that running calls share"
-            return replace(finding, evidence=(*finding.evidence, hint), root_check=shared_host.NAME)
-        fresh = _run_serially(experiments, LocalWorkers.ONE_FOR_EACH_CALL)
-        if not experiments.has_baseline_exit_code(fresh) or not _only_times_vary(experiments):
-            return finding
-        if not experiments.has_baseline_exit_code(shared):
-            return _with_leaked_state(finding, shared)
-        repeat = _run_serially(experiments, LocalWorkers.ONE_FOR_EACH_CALL)
-        comparison = experiments.compare(fresh.answer, shared.answer, [repeat.answer])
-        if comparison.change.alters_answer:
-            legend = "with a process for each call (-), and with one for all calls (+):"
-            return _with_leaked_state(
-                replace(finding, evidence=(legend, *comparison.lines)), shared
-            )
-    return finding
-
-
-def _with_leaked_state(finding: Finding, run: SimulatedRun) -> Finding:
-    names = shorten_list(run.last_exit.report.changed_variables, _MAX_NAMES_SHOWN)
-    if not names:  # new processes also change the timing, on which the program may depend
-        hint = "no variable was seen to change; look for other state of a process, or for a race"
-        return replace(finding, evidence=(*finding.evidence, hint))
-    cause = "a call's result depends on the calls that ran before it in the same process"
-    return replace(
-        finding,
-        cause=f"{cause}, which change {names}",
-        fix=(
-            "Let each call change only its own copy of such data (copy.deepcopy), and return "
-            "whatever must outlast the call"
-        ),
-    )
-
-
-def _run_serially(experiments: Experiments, workers: LocalWorkers) -> SimulatedRun:
-    experiments.budget.spend(experiments.baseline.seconds)
-    return _without_call_side_effects(experiments, _run_locally(experiments, workers))
-
-
-def _run_locally(
-    experiments: Experiments, workers: LocalWorkers = LocalWorkers.AS_REQUESTED
-) -> SimulatedRun:
-    local = experiments.campaign.run_locally(workers)
-    experiments.after_runs(local)
-    return local
-
-
-def _without_call_side_effects(experiments: Experiments, local: SimulatedRun) -> SimulatedRun:
-    """Return the *local* run without what its calls print and write, which would stay on hosts.
-
-    Files that the baseline lacks are removed, unless it may have them under another timestamp.
-    Setting ``printed_earlier`` makes comparisons treat the run like a restarted one, whose extra
-    kinds of printed lines are ignored.
-    """
-    on_volunteers = experiments.baseline.answer.files.keys()
-    renamed = set(map(pattern_of, on_volunteers - local.answer.files.keys()))
-    files = {
-        name: file
-        for name, file in local.answer.files.items()
-        if name in on_volunteers or pattern_of(name) in renamed
-    }
-    return replace(local, answer=replace(local.answer, files=files, printed_earlier=()))

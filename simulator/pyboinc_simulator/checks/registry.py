@@ -31,6 +31,7 @@ from pyboinc_simulator.checks import (
     portability,
     sampled_jobs,
     shared_host,
+    shared_worker,
     timing,
     validation,
 )
@@ -76,7 +77,12 @@ class Check(NamedTuple):
 _WRONG_OUTPUT_KINDS = Kind.WRONG, Kind.NAN, Kind.FAR_OFF
 
 CHECKS = {
-    baseline.NAME: Check(baseline.run, baseline.examine, PROBE_KINDS),
+    baseline.NAME: Check(
+        baseline.run,
+        baseline.examine,
+        [*PROBE_KINDS, Kind.SHARED_WORKER],
+        cover=shared_worker.cover,
+    ),
     limits.NAME: Check(limits.run),
     order.NAME: Check(None, order.examine, ORDER_KINDS, cover=order.cover),
     master_restart.NAME: Check(
@@ -126,7 +132,14 @@ CHECKS_OF_A_SAMPLE = CHECKS | {
 }
 
 
-_BY_PRECEDENCE = failed_job.NAME, master_restart.NAME, timing.NAME, portability.NAME, order.NAME
+_BY_PRECEDENCE = (
+    baseline.NAME,
+    failed_job.NAME,
+    master_restart.NAME,
+    timing.NAME,
+    portability.NAME,
+    order.NAME,
+)
 
 
 def check_for(events: Iterable[Event]) -> str:

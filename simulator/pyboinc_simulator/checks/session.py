@@ -25,9 +25,16 @@ from pyboinc_simulator.answers.compare import final_lines
 from pyboinc_simulator.answers.lines import SMALL_TOLERANCE
 from pyboinc_simulator.answers.sameness import UsersFunction
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.scenario import SHARING_KINDS, Scenario
+from pyboinc_simulator.campaign.scenario import SHARING_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
-from pyboinc_simulator.checks import baseline, faults, master_restart, order, protection
+from pyboinc_simulator.checks import (
+    baseline,
+    faults,
+    master_restart,
+    order,
+    protection,
+    shared_worker,
+)
 from pyboinc_simulator.checks.findings import (
     Acceptance,
     CheckResult,
@@ -529,7 +536,10 @@ def _examine(
     examine = check.examine if check else None
     if examine is None and result.name != SCENARIO:
         raise ConfigurationError(f"the check {result.name} takes no scenario; leave --select out")
-    if check and examine and check.can_examine(scenario):
+    if scenario.find(Kind.SHARED_WORKER, Kind.NEW_WORKERS):
+        shared_worker.require_possible(experiments, scenario)
+        result.add(shared_worker.examine(experiments, scenario, result.name))
+    elif check and examine and check.can_examine(scenario):
         result.add(examine(experiments, scenario))
     else:  # a check would report misleading causes for a scenario that it does not support
         _compare_answer(experiments, scenario, result, report)

@@ -13,6 +13,7 @@ NAMES_IN_EVENTS: dict[Kind, list[str]] = {
     Kind.RESUMED_BEFORE: ["checkpoint", "write"],
     Kind.RESUMED_AFTER: ["checkpoint", "write"],
     Kind.HOST: list(Trait),
+    Kind.SHARED_WORKER: ["7, 2", "0 to 9", "9 to 0"],
     Kind.MASTER_HAS: list(MASTER_TRAITS),
 }
 

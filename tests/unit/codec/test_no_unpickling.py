@@ -54,6 +54,13 @@ ALLOWED = {
         )
         for file in ("pool_recording", "quick_pools")
     },
+    **{
+        (
+            "simulator/pyboinc_simulator/campaign/masters/quick_worker.py",
+            f"multiprocessing.{name}",
+        ): ("between a simulated master and its own fork, over a pipe that nobody else has")
+        for name in ("Connection", "Pipe")
+    },
     ("pyboinc/pools/in_place/worker.py", "pickle.load"): (
         "the program's own state, from a private file that a signed permit names"
     ),

@@ -5,7 +5,7 @@ This code runs in a simulated master, and its patches affect only that process a
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -23,8 +23,16 @@ class LocalWorkers(StrEnum):
     """The calls run in the same order, but each in a new process."""
 
 
-def use_workers(workers: LocalWorkers, log: Path) -> None:
-    """Apply *workers* to all pools.  A single worker lists the variables it changes in *log*."""
+def use_workers(workers: LocalWorkers, calls: Sequence[int], log: Path) -> None:
+    """Apply *workers* to all pools.  A single worker lists the variables it changes in *log*.
+
+    If *calls* are given, only those may share a worker, and they run in that order.
+    """
+    if calls:
+        # Other masters need not load the pools.
+        from pyboinc_simulator.campaign.masters.call_sequence import CallSequence
+
+        CallSequence(calls, is_shared=workers is LocalWorkers.ONE).install()
     simulation_hooks.has_one_worker = workers is not LocalWorkers.AS_REQUESTED
     simulation_hooks.has_new_worker_for_each_call = workers is LocalWorkers.ONE_FOR_EACH_CALL
     if workers is LocalWorkers.ONE:

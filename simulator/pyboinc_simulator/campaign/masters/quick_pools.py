@@ -1,7 +1,8 @@
 """Replaces the engine of a program's pools in a *quick run*, and replays the baseline's results.
 
-This runs in the master's process.  The pools themselves are the real ones.  No call is computed, so
-the run ends if the program makes one that the baseline has not made.
+This runs in the master's process.  The pools themselves are the real ones.  Only the calls that
+share a worker in the scenario are computed again (``quick_worker.py``).  The run ends if the
+program makes a call that the baseline has not made.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NoReturn
 
 from pyboinc import system
 from pyboinc.errors import JobsFailed
@@ -37,7 +39,8 @@ from pyboinc_simulator.campaign.masters.quick_master import (
     NOTE_CALLS,
     UNKNOWN_CALL,
 )
-from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.campaign.masters.quick_worker import PickledCall, QuickWorker, pickle_call
+from pyboinc_simulator.campaign.scenario import Kind, Scenario
 
 _POLL_SECONDS = 0.0001
 _BLOCKED_POLLS = 2
@@ -74,9 +77,17 @@ class _Snapshots:
     is_packed = True
     runs_on_hosts = False
 
-    def __init__(self, quick: QuickSession, _: object, __: bool, options: WorkerOptions) -> None:
-        self.encode_calls = quick.look_up_calls
+    def __init__(
+        self,
+        quick: QuickSession,
+        initializer: Callable[[], object] | None,
+        private_files: bool,
+        options: WorkerOptions,
+    ) -> None:
+        self.encode_calls = partial(quick.look_up_calls, self)
         self.options = options
+        self.initializer = initializer
+        self.worker: QuickWorker | None = None
 
     def snapshot_for(self, function: object, is_idle: bool) -> _Snapshots:
         return self
@@ -85,7 +96,7 @@ class _Snapshots:
         return []
 
     def drop(self, signal_number: int | None = None) -> None:
-        """Do nothing, since there are no workers."""
+        """Do nothing, since a worker ends with the program."""
 
 
 class QuickSession:
@@ -114,31 +125,48 @@ class QuickSession:
         self._order = DeliveryOrder[_Waiting](scenario)
         self._counts: Counter[bytes] = Counter()
         self._outcomes: dict[PoolCall, RecordedCall | None] = {}
+        self._ranks = {number: rank for rank, number in enumerate(scenario.shared_calls)}
+        self._shares_workers = not scenario.find(Kind.NEW_WORKERS)
+        self._to_compute: dict[PoolCall, tuple[int, QuickWorker, PickledCall]] = {}
+        self._computed: dict[PoolCall, bytes] = {}
         self._submitted = 0
         self._seen = 0  # the calls that the delivering thread has noticed
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
     def look_up_calls(
-        self, function: Callable[..., Any], arguments: Iterable[Arguments]
+        self, pool: _Snapshots, function: Callable[..., Any], arguments: Iterable[Arguments]
     ) -> list[PoolCall]:
         calls = []
         notes = []
         with self._lock:
-            for identity in (identity_of(function, each) for each in arguments):
+            if self._ranks and pool.worker is None:
+                if not system.CAN_FORK:
+                    self._give_up()
+                # A program may keep its calls apart by itself, with `max_tasks_per_child`.
+                is_shared = self._shares_workers and pool.options.max_jobs_per_worker != 1
+                pool.worker = QuickWorker(function, pool.initializer, is_shared)
+            for number, of_call in enumerate(arguments, self._submitted):
+                identity = identity_of(function, of_call)
                 recorded = self._recording.get(identity, {}).get(self._counts[identity])
                 if recorded is None:
-                    self._channel.send([UNKNOWN_CALL])
-                    os._exit(1)
+                    self._give_up()
                 fails = recorded.key in self._failing
                 self._failing.discard(recorded.key)
                 self._counts[identity] += not fails  # a second attempt takes its place
                 calls.append(PoolCall((), recorded.key))
                 self._outcomes[calls[-1]] = None if fails else recorded
+                if pool.worker and number in self._ranks and not fails:
+                    pickled = pickle_call(self._submitted, function, of_call, recorded.key)
+                    self._to_compute[calls[-1]] = self._ranks[number], pool.worker, pickled
                 notes.append((function_name(function), identity, fails))
             self._channel.send([NOTE_CALLS, self._submitted, notes])
             self._submitted += len(calls)
         return calls
+
+    def _give_up(self) -> NoReturn:
+        self._channel.send([UNKNOWN_CALL])
+        os._exit(1)
 
     def submit(self, submissions: Sequence[Submission]) -> None:
         with self._lock:
@@ -156,10 +184,23 @@ class QuickSession:
                     self._thread = None
                     return
                 due = self._order.release()
+                to_compute = self._to_compute
+                self._to_compute = {}
+            self._compute(to_compute)
             for call, recorded in due:
                 crash_point("handle")
+                if recorded and call in self._computed:  # it has written its files itself
+                    recorded = RecordedCall(recorded.key, self._computed.pop(call), {})
                 _deliver(call, recorded)
                 crash_point("handled")
+
+    def _compute(self, calls: Mapping[PoolCall, tuple[int, QuickWorker, PickledCall]]) -> None:
+        for call in sorted(calls, key=lambda call: calls[call][0]):
+            _, worker, pickled = calls[call]
+            try:
+                self._computed[call] = worker.outcome_of(pickled)
+            except EOFError, OSError:
+                self._give_up()
 
     def _wait_for_program(self) -> None:
         """Let it submit its calls first, since any of them may be the next to end."""
@@ -179,7 +220,7 @@ class QuickSession:
             thread.join()
 
     def abandon(self, functions: object, futures: Sequence[Future[Any]]) -> None:
-        """Do nothing, since no call is ever running."""
+        """Do nothing, since no call runs for long."""
 
     def may_wait(self) -> bool:
         return True

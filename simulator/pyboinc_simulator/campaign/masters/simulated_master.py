@@ -108,6 +108,8 @@ class MasterStart(NamedTuple):
     """Whether the master begins with the baseline's files and random numbers."""
     traits: Sequence[str]
     """How its computer differs from this one."""
+    ordered_calls: Sequence[int] = ()
+    """The calls that the ``local_workers`` run in this order, apart from all others."""
     records_pools: bool = False
     """Whether the results of its pools are saved for quick runs."""
     quick: Sequence[Any] | None = None
@@ -192,7 +194,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
     recorder = None
     recording = Path(view.scratch, pool_recording.RECORDING)
     if start.local_workers:
-        use_workers(LocalWorkers(start.local_workers), variables_log)
+        use_workers(LocalWorkers(start.local_workers), start.ordered_calls, variables_log)
         observer.record_own_output()
     elif quick:
         disk.before_step = steps.count

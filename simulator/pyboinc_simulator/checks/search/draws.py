@@ -9,6 +9,8 @@ from typing import NamedTuple
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.probes.probe import MASTER_TRAITS
 
+MAX_SHARED_CALLS = 6
+
 _SHUFFLES = 1_000_000
 
 # The probability that a scenario has such events.
@@ -32,6 +34,12 @@ def draw_scenario(dice: Random, shape: ProgramShape) -> Scenario:
     """Draw the events that the master meets.  Their number does not grow with that of the jobs."""
     events = *_failures(dice, shape), *_order(dice, shape), *_computer(dice), *_times(dice, shape)
     return Scenario.of(*dict.fromkeys(events), *_kills(dice, shape))
+
+
+def draw_shared_worker(dice: Random, calls: int) -> Event:
+    """Draw which of a pool's *calls* share a worker, and in which order."""
+    count = dice.randint(2, min(calls, MAX_SHARED_CALLS))
+    return Event.of_shared_worker(dice.sample(range(calls), count))
 
 
 def _any_job(dice: Random, shape: ProgramShape) -> int:

@@ -18,7 +18,7 @@ from pyboinc_simulator.campaign.quick_project import NeedsRealRun
 from pyboinc_simulator.campaign.scenario import ORDER_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.campaign.watchdog import NoEnd
-from pyboinc_simulator.checks import failed_job
+from pyboinc_simulator.checks import failed_job, shared_worker
 from pyboinc_simulator.checks.order import inputs_of
 from pyboinc_simulator.checks.running.experiments import Experiments
 
@@ -27,6 +27,11 @@ _WAITING_WEIGHT = 0.25
 
 UNFINISHED = "only a real run can finish it"
 """The symptom of a quick run that has needed what only the real engine has."""
+
+_HANGS = "it does not end"
+
+LEAK = "the shared worker matters"
+"""The symptom of calls that return something else than they do in workers of their own."""
 
 
 class Screen:
@@ -88,9 +93,35 @@ class Screen:
 
     def symptom_of(self, scenario: Scenario) -> Hashable:
         """Return None if nothing is suspicious."""
+        symptom = self._compare_with_baseline(scenario)
+        sharing = scenario.find(Kind.SHARED_WORKER)
+        if symptom is None or not sharing:
+            return symptom
+        if others := [event for event in scenario if event not in sharing]:
+            symptom = self.symptom_of(Scenario.of(*others))
+            return self.symptom_of(Scenario.of(*sharing)) if symptom is None else symptom
+        return symptom if symptom == _HANGS else self._symptom_of_sharing(scenario)
+
+    def _symptom_of_sharing(self, scenario: Scenario) -> Hashable:
+        """A call that is computed again may differ from the baseline's anyway, as in a duration."""
+
+        def finished_run(scenario: Scenario) -> SimulatedRun:
+            if isinstance(run := self._run(scenario), NoEnd):
+                raise run
+            return run
+
+        try:
+            if shared_worker.matters_in_quick_runs(self._experiments, scenario, finished_run):
+                return LEAK
+        except NoEnd:
+            return UNFINISHED
+        self.take_for_noise(scenario)
+        return None
+
+    def _compare_with_baseline(self, scenario: Scenario) -> Hashable:
         run = self._run(scenario)
         if isinstance(run, NoEnd):
-            return UNFINISHED if isinstance(run, NeedsRealRun) else "it does not end"
+            return UNFINISHED if isinstance(run, NeedsRealRun) else _HANGS
         reference, *repeats = self._quick_baselines or [self._experiments.baseline]
         if scenario.find(Kind.FAILS):
             return failed_job.symptom_of(reference, run)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -9,13 +10,19 @@ from functools import cached_property, partial
 from random import Random
 
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
-from pyboinc_simulator.checks import baseline, failed_job
+from pyboinc_simulator.checks import baseline, failed_job, shared_worker
 from pyboinc_simulator.checks.findings import CheckResult, Severity
 from pyboinc_simulator.checks.registry import CHECKS, check_for
 from pyboinc_simulator.checks.running.budget import OutOfTime
 from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
-from pyboinc_simulator.checks.search.draws import ProgramShape, draw_scenario
-from pyboinc_simulator.checks.search.screening import UNFINISHED, Screen
+from pyboinc_simulator.checks.running.shrink import shrink
+from pyboinc_simulator.checks.search.draws import (
+    MAX_SHARED_CALLS,
+    ProgramShape,
+    draw_scenario,
+    draw_shared_worker,
+)
+from pyboinc_simulator.checks.search.screening import LEAK, UNFINISHED, Screen
 from pyboinc_simulator.fork_pool import OnProgress, start_in_forks
 from pyboinc_simulator.probes.probe import Trait
 
@@ -28,6 +35,9 @@ _DRAWS_PER_BUDGET_SECOND = 10
 _MASTER_SECONDS = 5.0
 _JOB_SECONDS = 2.0
 """Without a time budget, the draws end once masters, or jobs that are varied, have taken this."""
+
+_SHARED_WORKER_DRAWS = 0.1
+"""The share of draws in which calls share a worker, if they are short enough."""
 
 _MAX_CONFIRMATIONS = 6
 """The draws end once this many have needed real runs, as those of an erratic program would."""
@@ -91,12 +101,15 @@ class ScenarioSearch:
                 self._confirm(scenario, result)
             else:
                 self._confirm_each_part(scenario, result)
-            if result.has_error:
+            if not self._goes_on(result):
                 return
+
+    def _goes_on(self, result: CheckResult) -> bool:
+        return result.name in self._covered and not result.has_error
 
     def _confirm_each_part(self, scenario: Scenario, result: CheckResult) -> None:
         """The events that a symptom is shrunk to may be harmless, and hide those that are not."""
-        while scenario.events and not result.has_error:
+        while scenario.events and self._goes_on(result):
             if (symptom := self._screen.symptom_of(scenario)) is None:
                 return
             part = self._shrink(scenario, symptom)
@@ -124,7 +137,10 @@ class ScenarioSearch:
     def _draw(self, number: int, names: Container[str]) -> Scenario | None:
         """Return that draw with only the events of the checks with these *names*, if it has any."""
         drawn = draw_scenario(self._dice(number, "master"), self._shape)
-        events = [event for event in drawn if check_for([event]) in names]
+        events = [*drawn]
+        if baseline.NAME in names and number < self._draws_with_shared_worker:
+            events.append(draw_shared_worker(self._dice(number, "worker"), self._calls))
+        events = [event for event in events if check_for([event]) in names]
         return Scenario.of(*events) if events else None
 
     def _dice(self, number: int, purpose: str) -> Random:
@@ -135,6 +151,25 @@ class ScenarioSearch:
     def _shape(self) -> ProgramShape:
         run = self._experiments.baseline
         return ProgramShape(run.last_exit.results_handled, failed_job.stages_of(run))
+
+    @cached_property
+    def _calls(self) -> int:
+        return shared_worker.count_calls(self._experiments.baseline)
+
+    @cached_property
+    def _draws_with_shared_worker(self) -> int:
+        if self._calls < 2 or not self._screen.is_quick:
+            return 0
+        wanted = math.ceil(_SHARED_WORKER_DRAWS * self._count_draws())
+        seconds = (
+            wanted
+            * MAX_SHARED_CALLS
+            * shared_worker.seconds_of_calls(self._experiments)
+            / self._calls
+        )
+        if self._experiments.options.time_budget or seconds <= _JOB_SECONDS:
+            return wanted
+        return int(wanted * _JOB_SECONDS / seconds)
 
     def _count_draws(self) -> int:
         shape = self._shape
@@ -193,16 +228,30 @@ class ScenarioSearch:
             others.remove(event)
             if others and self._screen.symptom_of(Scenario.of(*others)) == symptom:
                 needed = others
-        return Scenario.of(*needed)
+        shrunk = Scenario.of(*needed)
+        return self._with_fewer_calls(shrunk) if symptom == LEAK else shrunk
+
+    def _with_fewer_calls(self, scenario: Scenario) -> Scenario:
+        def leaks(calls: list[int]) -> bool:
+            if len(calls) < 2:
+                return False
+            return self._screen.symptom_of(Scenario.of(Event.of_shared_worker(calls))) == LEAK
+
+        calls = shrink(scenario.shared_calls, leaks)
+        return Scenario.of(Event.of_shared_worker(calls)) if calls and leaks(calls) else scenario
 
     def _confirm(self, scenario: Scenario, result: CheckResult) -> None:
         """Let the check of *result* judge *scenario* by real runs."""
         examine = CHECKS[result.name].examine
         assert examine is not None
         finding = examine(self._experiments, scenario)
-        if finding is None and not scenario.find(Kind.FAILS):
-            self._screen.take_for_noise(scenario)
-        self._known.add((result.name, self._screen.symptom_of(scenario)))
+        if scenario.find(Kind.SHARED_WORKER):
+            # Quick runs cannot judge these calls, and real ones are too slow for more scenarios.
+            self._covered.discard(result.name)
+        else:
+            if finding is None and not scenario.find(Kind.FAILS):
+                self._screen.take_for_noise(scenario)
+            self._known.add((result.name, self._screen.symptom_of(scenario)))
         if finding is not None and finding.severity is Severity.ERROR:
             # A warning about the same thing in another scenario would add nothing.
             result.findings = [each for each in result.findings if each.title != finding.title]

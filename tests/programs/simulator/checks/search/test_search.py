@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.quick_project import NeedsRealRun
 from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.checks import shared_worker
 from pyboinc_simulator.checks.running.options import make_campaign
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.fork_pool import start_in_forks
@@ -188,6 +190,59 @@ def test_state_that_leaks_only_if_calls_share_a_worker_is_found(tmp_path: Path) 
     files = pool_program(functions, "print(pool.map(call, [1, 2], 1))", "Pool")
     (finding,) = simulate(write_program(tmp_path, files), "--select=baseline")["findings"]
     assert "seen" in finding["cause"]
+
+
+SETS_A_PRECISION = """\
+import decimal
+def call(n):
+    if n == 4:
+        {change}
+    return float(decimal.Decimal(1) / {divisor}) if n == 1 else n"""
+
+
+@pytest.mark.parametrize(
+    ("change", "divisor", "cause"),
+    [
+        ("global DIVISOR; DIVISOR = 7", "DIVISOR", "in the same process, which change DIVISOR"),
+        ("decimal.getcontext().prec = 2", "3", "in the same process"),
+    ],
+    ids=["variable", "state of a library"],
+)
+def test_state_that_leaks_only_to_an_earlier_call_is_found_and_shrunk(
+    tmp_path: Path, change: str, divisor: str, cause: str
+) -> None:
+    functions = "DIVISOR = 3\n" + SETS_A_PRECISION.format(change=change, divisor=divisor)
+    files = pool_program(functions, "print(list(pool.map(call, range(6))))")
+    finding = only_finding(tmp_path, files, "baseline")
+    assert finding["scenario"] == "calls 4, 1 share a worker"
+    assert finding["cause"].endswith(cause)
+
+
+def test_calls_of_two_functions_share_a_worker_in_the_given_order(tmp_path: Path) -> None:
+    functions = "seen = []\ndef first(n):\n    seen.append(n)\n    return len(seen)\n"
+    functions += "def second(n):\n    return first(n)"
+    body = "futures = [pool.submit(call, 0) for call in (first, first, second, first)]\n"
+    body += "print(*(future.result() for future in futures))"
+    master = write_program(tmp_path, pool_program(functions, body))
+    scenario = Scenario.parse("calls 3, 2, 0 share a worker")
+    with closing(make_campaign(read_options(master, (), ()))) as campaign:
+        quick = campaign.run_quickly(scenario)
+        real = campaign.run_locally(LocalWorkers.ONE, scenario.shared_calls)
+    assert quick.answer.printed == real.answer.printed == ("3 1 2 1",)
+
+
+def test_harmless_cache_and_durations_need_no_further_local_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared_worker, "run_serially", None)
+    functions = "import random, time\ncache = {}\ndef call(n):\n    began = time.perf_counter()\n"
+    functions += (
+        "    return cache.setdefault(n % 2, n % 2), random.random(), time.perf_counter() - began"
+    )
+    files = pool_program(functions, "print(*pool.map(call, range(3)), sep='\\n')")
+    report = simulate(write_program(tmp_path, files), "--select=baseline", "--strict")
+    assert (report["findings"], report["passed"]) == ([], True)
+    assert report["scenarios"] > 2
 
 
 def test_state_that_leaks_through_a_partial_is_found(tmp_path: Path) -> None:
