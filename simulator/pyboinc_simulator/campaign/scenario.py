@@ -18,6 +18,7 @@ from pyboinc.config.faults import ACCOMPANYING_KINDS, ENDING_KINDS
 from pyboinc.errors import ConfigurationError
 from pyboinc.utils.parsing.spelling import suggest_name
 from pyboinc_simulator.probes.probe import (
+    HASH_SEED,
     MASTER_TRAITS,
     SAVING_STEPS,
     Interruption,
@@ -36,7 +37,8 @@ class Kind(Enum):
     and RESUMED_AFTER, it is an action of the slave, at whose ``{number}``-th occurrence the job is
     killed, as in "checkpoint 2".  ALONE runs a job as a probe without any disturbance.  ALIKE
     extends the events of one job's probe to other jobs.  In SHARED_WORKER, ``{name}`` lists calls
-    of the program's pools in the order in which they run, as in "7, 2" or "9 to 0".
+    of the program's pools in the order in which they run, as in "7, 2" or "9 to 0".  A HOST
+    with another hash seed may have a number, and is then written as one with "hash seed 7".
     """
 
     REVERSED = "results arrive in reverse order"
@@ -111,6 +113,7 @@ _ALTERNATIVE_SPELLINGS = {
     r" fails for good$": " fails",
 }
 _CALLS_PATTERN = re.compile(r"\d{1,9}(?: to \d{1,9}|(?:, ?\d{1,9})+)")
+_HASH_SEED_PATTERN = re.compile(r"job (\d+) runs on a host with hash seed ([1-9]\d{0,8})")
 _FIELD_PATTERNS = {"job": r"(?P<job>\d+)", "number": r"(?P<number>\d+)", "name": r"(?P<name>.+)"}
 
 
@@ -132,7 +135,8 @@ class Event:
         return cls(Kind.SHARED_WORKER, name=name)
 
     def __str__(self) -> str:
-        text = self.kind.value.format(job=self.job, number=self.number, name=self.name)
+        name = f"hash seed {self.number}" if self.kind is Kind.HOST and self.number else self.name
+        text = self.kind.value.format(job=self.job, number=self.number, name=name)
         return text.replace("after 1 results", "after 1 result")
 
 
@@ -156,7 +160,11 @@ class Scenario:
     @classmethod
     def of_probe(cls, job: int, probe: Probe) -> Scenario:
         """Return the scenario in which *job* is run as *probe*; the inverse of :meth:`probe_of`."""
-        events = [Event(Kind.HOST, job, name=trait) for trait in probe.traits]
+        is_usual = probe.hash_seed_shift == Probe().hash_seed_shift
+        numbers: dict[str, int] = {
+            Trait.HASH_SEED: 0 if is_usual else HASH_SEED + probe.hash_seed_shift
+        }
+        events = [Event(Kind.HOST, job, numbers.get(trait, 0), trait) for trait in probe.traits]
         for point in probe.interruptions:
             kind = Kind.RESUMED_AFTER if point.is_after else Kind.RESUMED_BEFORE
             events.append(Event(kind, job, point.number, point.step))
@@ -226,7 +234,11 @@ class Scenario:
             for event in events
             if event.kind in SHARING_KINDS
         )
-        return Probe(traits, interruptions, 0, next(other_jobs, None)) if events else None
+        probe = Probe(traits, interruptions, 0, next(other_jobs, None))
+        for event in events:
+            if event.kind is Kind.HOST and event.number:
+                probe = probe._replace(hash_seed_shift=event.number - HASH_SEED)
+        return probe if events else None
 
 
 def _range_of(first: int, last: int) -> range:
@@ -237,6 +249,8 @@ def _parse_event(phrase: str) -> Event:
     text = phrase
     for spelling, standard in _ALTERNATIVE_SPELLINGS.items():
         text = re.sub(spelling, standard, text)
+    if match := _HASH_SEED_PATTERN.fullmatch(text):
+        return Event(Kind.HOST, int(match[1]), int(match[2]), Trait.HASH_SEED)
     for kind in Kind:
         if match := re.fullmatch(kind.value.format(**_FIELD_PATTERNS), text):
             fields = match.groupdict()

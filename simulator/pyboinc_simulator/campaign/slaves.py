@@ -47,13 +47,20 @@ from pyboinc_simulator.campaign.estimate import JobProgress
 from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
 from pyboinc_simulator.probes import early_stop, entropy
 from pyboinc_simulator.probes.launcher import (
-    HASH_SEED,
     PROCESS_MODULE,
     ProbedJob,
     ProbeResult,
     may_fork,
 )
-from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep, Trait
+from pyboinc_simulator.probes.probe import (
+    HASH_SEED,
+    Interruption,
+    OtherJob,
+    Probe,
+    Sharing,
+    SlaveStep,
+    Trait,
+)
 from pyboinc_simulator.repository.guard import VIEW_VARIABLE
 from pyboinc_simulator.repository.view import View
 

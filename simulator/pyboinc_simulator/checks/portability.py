@@ -68,7 +68,9 @@ TRAITS = (
 )
 
 _FOREIGN_HOST_DRAWS = 0.02
-"""The share of draws with such a host.  Each needs a new interpreter."""
+"""The share of draws with such a host.  Each has its own hash seed, and so a new interpreter."""
+
+_HASH_SEED_SHIFTS = range(2, 1000)
 
 _TRAITS_WITHOUT_CONTACTS = Trait.TIME_ZONE, Trait.HASH_SEED
 """The traits whose use by a job can't be observed."""
@@ -84,13 +86,13 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     for count, job in enumerate(jobs.jobs_to_test(result), 1):
         remaining = tuple(trait for trait in FOREIGN_TRAITS if trait not in reported)
         has_quorum = jobs.calls[job].limits.quorum > 1
-        compared, suspects = _try_together(jobs, job, remaining, result)
+        compared, suspects = _try_together(jobs, job, Probe(remaining), result)
         if compared.result.observed(SlaveStep.PROCESS):
             result.note_not_checked("the processes that jobs start, on a host unlike this one")
             # With the trait Windows, multiprocessing spawns its workers, and they inherit no
             # traits.  Try again without it, so that they are forked.
             without_windows = tuple(trait for trait in remaining if trait != Trait.WINDOWS)
-            compared, more_suspects = _try_together(jobs, job, without_windows, result)
+            compared, more_suspects = _try_together(jobs, job, Probe(without_windows), result)
             suspects += [trait for trait in more_suspects if trait not in suspects]
         if has_quorum:  # with a quorum, the check determinism covers the hash seed
             suspects = [trait for trait in suspects if trait != Trait.HASH_SEED]
@@ -131,9 +133,10 @@ def vary_job(experiments: Experiments, result: CheckResult, dice: Random) -> boo
     # The check determinism judges the hash seed of a job with a quorum.
     if job is None or result.findings or jobs.calls[job].limits.quorum > 1:
         return False
-    _, suspects = _try_together(jobs, job, FOREIGN_TRAITS, result)
+    probe = Probe(FOREIGN_TRAITS, hash_seed_shift=dice.choice(_HASH_SEED_SHIFTS))
+    _, suspects = _try_together(jobs, job, probe, result)
     for trait in suspects:
-        result.add(examine(experiments, _scenario(job, trait)))
+        result.add(examine(experiments, Scenario.of_probe(job, _with_only(trait, probe))))
     return True
 
 
@@ -174,25 +177,23 @@ def _traits_to_add(jobs: JobExperiments, job: int, compared: ComparedProbe) -> I
 
 
 def _try_together(
-    jobs: JobExperiments, job: int, traits: tuple[Trait, ...], result: CheckResult
+    jobs: JobExperiments, job: int, probe: Probe, result: CheckResult
 ) -> tuple[ComparedProbe, list[Trait]]:
-    """Probe *job* with all *traits*.  Return the result, and the traits that change it alone."""
-    compared = compare_probe(jobs, job, Probe(traits))
-    suspects = _suspects(jobs, job, traits, compared) if compared.evidence else []
+    """Run *job* as *probe*.  Return the result, and those of its traits that change it alone."""
+    compared = compare_probe(jobs, job, probe)
+    suspects = _suspects(jobs, job, probe, compared) if compared.evidence else []
     reason = f"job {job} differs on another host, but no one trait does it"
     if compared.evidence and not suspects and reason not in result.incomplete:
         result.incomplete.append(reason)
     return compared, suspects
 
 
-def _suspects(
-    jobs: JobExperiments, job: int, traits: tuple[Trait, ...], compared: ComparedProbe
-) -> list[Trait]:
-    """Return the *traits* that each change *job*.  *compared* is the result with all of them."""
+def _suspects(jobs: JobExperiments, job: int, probe: Probe, compared: ComparedProbe) -> list[Trait]:
+    """Return the traits of *probe* that each change *job*.  *compared* is the result with all."""
     # If the job has failed because of one trait, it may not have reached the others.
     candidates = (
         trait
-        for trait in traits
+        for trait in map(Trait, probe.traits)
         if compared.has_failed
         or trait in _TRAITS_WITHOUT_CONTACTS
         or compared.result.observed(trait)
@@ -202,9 +203,13 @@ def _suspects(
         # NotObserved is raised for a job that fails in every probe, whatever its traits, such as a
         # job that connects to its master.
         with suppress(NotObserved):
-            if compare_probe(jobs, job, Probe((trait,))).evidence:
+            if compare_probe(jobs, job, _with_only(trait, probe)).evidence:
                 suspects.append(trait)
     return suspects
+
+
+def _with_only(trait: Trait, probe: Probe) -> Probe:
+    return probe._replace(traits=(trait,)) if trait == Trait.HASH_SEED else Probe((trait,))
 
 
 def _scenario(job: int, trait: str) -> Scenario:

@@ -37,6 +37,7 @@ from pyboinc_simulator.probes.probe import (
     CLOCK_READINGS,
     CLOCK_TRAITS,
     FOREIGN_TRAITS,
+    HASH_SEED,
     Interruption,
     Probe,
     ProbeObservation,
@@ -44,12 +45,6 @@ from pyboinc_simulator.probes.probe import (
     SlaveStep,
     Trait,
 )
-
-HASH_SEED = 1
-"""The PYTHONHASHSEED of a simulation's slaves; it is fixed, so that runs can be repeated.
-
-Each resume adds 1, because a host starts a new interpreter, which draws its own.
-"""
 
 PROCESS_MODULE = "pyboinc_simulator.probes.probe_process"
 """A worker must preload this module to run probes."""
@@ -60,7 +55,7 @@ _FORKED_HASH_SEEDS = HASH_SEED, HASH_SEED + 1
 _TRAITS_OF_FORKS = frozenset({*CLOCK_TRAITS, Trait.FIXED_PID})
 """Only the user's code sees a fake clock or ID, but a package can meet other traits on import."""
 
-_TRAITS_OF_PROVEN_FORKS = _TRAITS_OF_FORKS | {*FOREIGN_TRAITS, Trait.FIXED_RANDOM}
+_TRAITS_OF_PROVEN_FORKS = _TRAITS_OF_FORKS | {*FOREIGN_TRAITS, Trait.FIXED_RANDOM, Trait.ALL_FILES}
 
 _STEPS_THAT_NEED_OWN_IMPORT = (
     SlaveStep.WRITE_ON_IMPORT,

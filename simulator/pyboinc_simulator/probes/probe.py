@@ -63,6 +63,12 @@ ROUNDING_TRAITS = Trait.LAST_BITS, Trait.BLAS_KERNEL
 MASTER_TRAITS = Trait.HASH_SEED, Trait.CORES, Trait.TIME_ZONE, Trait.FILE_ORDER
 """The ways in which the master's own computer is varied."""
 
+HASH_SEED = 1
+"""The PYTHONHASHSEED of a simulation's slaves; it is fixed, so that runs can be repeated.
+
+Each resume adds 1, because a host starts a new interpreter, which draws its own.
+"""
+
 OTHER_CORES = 7
 """The cores of a host with the trait CORES: a prime, which divides few amounts of work."""
 

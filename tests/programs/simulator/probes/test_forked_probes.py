@@ -8,9 +8,10 @@ from contextlib import closing
 
 import pytest
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
-from pyboinc_simulator.probes.launcher import HASH_SEED, ProbeResult, may_fork
+from pyboinc_simulator.probes.launcher import ProbeResult, may_fork
 from pyboinc_simulator.probes.probe import (
     FOREIGN_TRAITS,
+    HASH_SEED,
     Interruption,
     OtherJob,
     Probe,

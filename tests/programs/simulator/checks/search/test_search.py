@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 from pyboinc_simulator.campaign.masters.local_workers import LocalWorkers
 from pyboinc_simulator.campaign.quick_project import NeedsRealRun
 from pyboinc_simulator.campaign.scenario import Scenario
-from pyboinc_simulator.checks import shared_worker
+from pyboinc_simulator.checks import portability, shared_worker
 from pyboinc_simulator.checks.running.options import make_campaign
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.fork_pool import start_in_forks
@@ -138,6 +139,15 @@ def test_answer_that_depends_on_the_masters_computer_is_found(
     finding = only_finding(tmp_path, files, "portability")
     assert finding["scenario"] == f"the master has {trait}"
     assert finding["cause"]
+
+
+def test_job_that_changes_only_with_a_drawn_hash_seed_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(portability, "_FOREIGN_HOST_DRAWS", 1)
+    slave = "output = number * (1 + (int(os.environ['PYTHONHASHSEED']) > 2))"
+    finding = only_finding(tmp_path, make_program(slave, jobs=1), "portability")
+    assert re.fullmatch(r"job 0 runs on a host with hash seed \d+", finding["scenario"])
 
 
 def test_program_may_describe_its_computer(tmp_path: Path) -> None:
