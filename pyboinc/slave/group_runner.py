@@ -18,7 +18,13 @@ from shutil import rmtree
 from threading import Timer
 
 from pyboinc.errors import SlaveError
-from pyboinc.slave import INPUT, OUTPUT, inline_input
+from pyboinc.slave import (
+    INPUT,
+    OUTPUT,
+    client_orders,  # noqa: F401  # imported once, for all jobs
+    inline_input,
+    package_cache,
+)
 from pyboinc.slave.boinc_api import (
     FINISHED_FILE,
     JOB_FINISHED_FILE,
@@ -108,6 +114,7 @@ class _Group:
         if seal and not state.is_restored:
             self._count = min(count_followers(seal.elapsed), len(self._inputs))
             self._closing_time = time.monotonic() + CLOSING_SECONDS
+            package_cache.was_just_checked = True
         return False
 
     def is_child_after_followers(self) -> bool:

@@ -98,6 +98,10 @@ _locks: list[int] = []
 """The open files by which this process keeps its environment from being removed."""
 
 
+was_just_checked = False
+"""Set for a group's followers: checking every file again would take longer than such a job."""
+
+
 def wheel_name(digest: str) -> str:
     """Return the name under which clients download the wheel with this SHA-256."""
     return f"pyb_wheel_{digest[:32]}.zip"
@@ -446,6 +450,8 @@ def _is_intact(entry: str) -> bool:
     """
     try:
         sizes_status = os.stat(_file(entry, SIZES_FILE))
+        if was_just_checked:
+            return True
         checked = {}
         with suppress(OSError, ValueError):  # there is none, or another job is writing it
             checked = json.loads(_read(entry, _CHECKED_FILE))

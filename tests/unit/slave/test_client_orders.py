@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from job_hosts.clients import Client, until
+from job_hosts.clients import Client
 from job_hosts.computers import TIMEOUT
 
 from pyboinc import codec

@@ -332,3 +332,10 @@ def test_failed_unpacking_is_an_error_unless_another_job_succeeded(
         with pytest.raises(OSError, match="full"):
             wheel.install()
     assert wheel.entries() == [wheel.entry] * has_rival
+
+
+def test_follower_relies_on_the_check_of_its_leader(wheel, monkeypatch):
+    prefix = wheel.install()
+    monkeypatch.setattr(package_cache, "was_just_checked", True)
+    monkeypatch.setattr(package_cache, "_read", Mock(side_effect=AssertionError))
+    assert wheel.install() == prefix
