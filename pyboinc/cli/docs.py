@@ -90,7 +90,7 @@ def _find_topics(query: str, pages: dict[str, Path]) -> list[str]:
     indexed = []
     titled = []
     mentions: dict[str, tuple[bool, bool, float]] = {}
-    is_prose = query.replace(" ", "").isalpha()  # and so not a misspelled name of a page
+    is_prose = query.replace(" ", "").isidentifier()  # and so not a misspelled path of a page
     phrase = re.compile(rf"\b{re.escape(query)}s?\b", re.IGNORECASE)
     for name, path in pages.items():
         text = _CODE_BLOCK.sub("", path.read_text("utf-8"))

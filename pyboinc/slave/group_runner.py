@@ -1,7 +1,7 @@
 """Runs the jobs of a group (``group_format.py``) one after another, in the slot of their task.
 
 Each job gets the processes that a task of its own would have, and a slot without any trace of the
-jobs before it.  The group *closes* when time is up, a job has failed, the outputs have grown
+jobs before it.  The group *closes* when time is up, jobs keep failing, the outputs have grown
 large, or the client wants the task to stop.  What has ended by then is uploaded at once, and a job
 that is still running continues.  The server gives the others to later tasks.
 
@@ -51,6 +51,7 @@ _STATE_FILE = f"{_OWN_PREFIX}state"
 _REPORT_PREFIX = f"{_OWN_PREFIX}report_"  # followed by the position of a follower that has ended
 
 _MAX_WAITING_BYTES = 1_000_000  # of outputs; they count towards each job's disk limit
+_MAX_FAILURES_IN_A_ROW = 3  # then the host may be at fault, and would fail all the others
 
 
 def run_group(slot: str) -> None:
@@ -93,6 +94,7 @@ class _Group:
         self._count = 0  # how many followers may start
         self._closing_time = 0.0
         self._waiting_bytes = 0
+        self._failures_in_a_row = 0
 
     def _path(self, name: str) -> str:
         return os.path.join(self._slot, name)
@@ -138,7 +140,8 @@ class _Group:
     def _may_start_another(self) -> bool:
         has_room = self._state.started < self._count and self._waiting_bytes < _MAX_WAITING_BYTES
         is_to_stop = self._task.has_order("<suspend/>", "<quit/>", "<abort/>")
-        return has_room and not (self._state.is_closed or is_to_stop)
+        is_failing = self._failures_in_a_row >= _MAX_FAILURES_IN_A_ROW
+        return has_room and not (self._state.is_closed or is_to_stop or is_failing)
 
     def _is_child_after_follower(self) -> bool:
         """Run the last follower that has started, and save its report."""
@@ -158,8 +161,7 @@ class _Group:
         report = FollowerReport(position, seal, output, trickle)
         write_atomically(self._report_path(position), report.to_bytes())
         self._waiting_bytes += len(output)
-        if not output:  # the host may be at fault, and would fail all the others
-            self._count = 0
+        self._failures_in_a_row = 0 if output else self._failures_in_a_row + 1
         return False
 
     def _fork_job(self, timer: Timer | None = None) -> bool:

@@ -299,7 +299,8 @@ class HostedBatch(DatabaseBackend):
         return nullcontext(self._jobs.store)
 
     def counts(self) -> Counts:
-        return counts_of(self._jobs.tally, self.instances, len(self._jobs.undecided))
+        unlisted = len(self._jobs.undecided) + self.project.groups.count_running()
+        return counts_of(self._jobs.tally, self.instances, unlisted)
 
     def wait_reasons(self) -> list[WaitReason]:
         return self.dispatcher.explainer.reasons

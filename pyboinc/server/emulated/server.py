@@ -331,7 +331,8 @@ class EmulatorServer:
 
     def _send_status(self) -> None:
         instances = self._runner.sent_instances()
-        counts = counts_of(self._jobs.tally, [*instances, *self._instances_at_clients()])
+        instances = [*instances, *self._instances_at_clients()]
+        counts = counts_of(self._jobs.tally, instances, self._count_running_followers())
         self._master.send_news(counts, self._jobs.first_errors.take())
 
     # Hooks that subclasses override in order to serve real BOINC clients as well.
@@ -351,6 +352,9 @@ class EmulatorServer:
 
     def _instances_at_clients(self) -> list[SentInstance]:
         return []
+
+    def _count_running_followers(self) -> int:
+        return 0
 
     def _resume_at_client(self, result: Result) -> None:
         """Handle an instance that a BOINC client held when the last server ended.

@@ -165,6 +165,11 @@ class JobGroups:
         groups = (group for groups in self._groups.values() for group in groups.values())
         return sum(1 + len(group.promised) for group in groups if not group.has_leader_ended)
 
+    def count_running(self) -> int:
+        """Return how many tasks are running a follower, which the database has as unsent."""
+        groups = (group for groups in self._groups.values() for group in groups.values())
+        return sum(group.has_leader_ended for group in groups)
+
     # Their files.
 
     def _stem(self, leader_name: str, leader: StoredJob, followers: Sequence[StoredJob]) -> str:

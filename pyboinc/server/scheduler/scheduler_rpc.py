@@ -253,9 +253,11 @@ class Scheduler:
         # If there is no room for the output, the job counts as lost at the host's next request.
         files = self._receive(result.name + OUTPUT_SUFFIX, report.output) if report.output else {}
         if files is not None:
-            self._record_end(host, sealed_task(result.name, seal, files))
+            self._record_end(host, sealed_task(result.name, seal, files), is_follower=True)
 
-    def _record_end(self, host: Host, task: FinishedTask) -> StoredJob | None:
+    def _record_end(
+        self, host: Host, task: FinishedTask, is_follower: bool = False
+    ) -> StoredJob | None:
         """Record how a *task* ended, and return its job; None if that is already known."""
         result = self._project.find_result_of(host, task.name)
         if result is None or not may_be_reported(result):
@@ -265,7 +267,7 @@ class Scheduler:
         job = self._jobs.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         self._dispatcher.record_time(result, task.elapsed)
-        is_sealed = result.name + SEALED_SUFFIX in task.files
+        is_sealed = is_follower or result.name + SEALED_SUFFIX in task.files
         seconds = task.elapsed if _has_succeeded(task) else None
         self._project.groups.note_end(result, seconds, is_sealed)
         if _has_failed(task) and self._project.declined.note_failure(host.name, job, task.stderr):

@@ -179,6 +179,9 @@ class ClientFacingServer(EmulatorServer):
     def _instances_at_clients(self) -> list[SentInstance]:
         return self._project.held_results.instances()
 
+    def _count_running_followers(self) -> int:
+        return self._project.groups.count_running()
+
     def _check_quorum(self, quorum: int) -> None:
         """Refuse a quorum that needs more hosts than exist; only warn if more can attach."""
         options = self._options

@@ -107,12 +107,12 @@ def test_each_job_has_its_own_slot_output_and_messages(group):
 
 
 @pytest.mark.parametrize(("order", "cause"), [("raise", b"it fails"), ("crash", b"signal 11")])
-def test_follower_that_fails_is_the_last(group, order, cause):
-    task = group("first", order, "never")
+def test_follower_fails_alone(group, order, cause):
+    task = group("first", order, "next")
     task.run()
-    (report,) = task.reports()
-    assert report.output == b"" and cause in report.seal.stderr
-    assert task.leaders_output()[0] == "first"
+    failed, following = task.reports()
+    assert failed.output == b"" and cause in failed.seal.stderr
+    assert decode(following.output) == ["next", None, [], []]
 
 
 def test_leader_that_fails_ends_like_any_task(group):
@@ -160,12 +160,11 @@ def test_killed_task_keeps_the_outcomes_of_its_followers(group, tmp_path):
     assert [decode(each)[:2] for each in outputs] == [["second", None], ["wait", "wait"]]
 
 
-def test_restarted_task_starts_no_further_job(group):
-    """Its slot may have what the last one has left."""
-    task = group("first", "raise", "never")
+def test_group_that_keeps_failing_closes_and_stays_closed_after_a_restart(group):
+    task = group("first", "raise", "raise", "raise", "never")
     task.run()
     task.run()
-    assert [report.position for report in task.reports(0) + task.reports(1)] == [0]
+    assert [report.position for report in task.reports(0) + task.reports(1)] == [0, 1, 2]
 
 
 @pytest.mark.parametrize("order", ["suspend", "quit", "abort"])

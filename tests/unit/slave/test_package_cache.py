@@ -337,5 +337,5 @@ def test_failed_unpacking_is_an_error_unless_another_job_succeeded(
 def test_follower_relies_on_the_check_of_its_leader(wheel, monkeypatch):
     prefix = wheel.install()
     monkeypatch.setattr(package_cache, "was_just_checked", True)
-    monkeypatch.setattr(package_cache, "_read", Mock(side_effect=AssertionError))
-    assert wheel.install() == prefix
+    (prefix / LIBRARY / "tides.py").unlink()
+    assert wheel.install() == prefix and not (prefix / LIBRARY / "tides.py").exists()

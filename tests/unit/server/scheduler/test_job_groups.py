@@ -105,6 +105,17 @@ def test_each_follower_has_its_own_outcome_and_attempts(bench):
     bench.check()
 
 
+def test_next_round_is_grouped_too(bench):
+    group = Group(bench, jobs=2)
+    group.end_leader()
+    assert bench.project.groups.count_running() == 1
+    group.upload(ended(0))
+    assert bench.project.groups.count_running() == 0
+    bench.create(3)
+    group.client.ask()
+    assert followers_of(bench, group.client.tasks["1_2_0"]) == [3, 4]
+
+
 def test_outcomes_count_although_the_server_has_restarted(bench):
     group = Group(bench)
     bench.reopen()
