@@ -29,7 +29,10 @@ from measuring import PROGRAMS, environment, in_turns, median, verdict
 
 CORES = 2
 TIMELINE_WIDTH = 80
-WANTED_RATIOS = {"8x1": 1.5, "81x0.1": 2.0, "120x1": 1.1}
+BATCHES = "8x1", "81x0.1", "20x2", "120x1", "2000x0.1", "4x60"
+WANTED_RATIOS = {"8x1": 1.5, "120x1": 1.1}
+WANTED_OVER_SSH = 2.0
+"""For a master's 81 short jobs, as a multiple of its local run."""
 
 
 class Span(NamedTuple):
@@ -114,6 +117,9 @@ def times_of(
 
 
 def verdicts_of(batch: str, times: dict[str, float]) -> list[str]:
+    if batch == "81x0.1" and {"master, local", "master, ssh"} <= times.keys():
+        ratio = times["master, ssh"] / times["master, local"]
+        return [verdict(f"{batch}, ssh", ratio, "times local", WANTED_OVER_SSH, at_least=False)]
     if "dask" not in times or batch not in WANTED_RATIOS:
         return []
     dask = times["dask"]
@@ -137,7 +143,7 @@ def _names(text: str) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     add = parser.add_argument
-    add("batches", nargs="*", default=list(WANTED_RATIOS), metavar="CALLSxSECONDS")
+    add("batches", nargs="*", default=list(BATCHES), metavar="CALLSxSECONDS")
     add("--python", default=sys.executable, help="the interpreter of the PyBOINC to measure")
     add("--mirror", default="", metavar="DIR", help="where the lab takes its Pythons from")
     add("--on", metavar="ROUTES", type=_names, help="of dask,local,served,lab,ssh,in-place")
