@@ -7,7 +7,7 @@ job is sent again, as on a real BOINC project.  An instance is stored as a BOINC
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
@@ -114,6 +114,11 @@ class UnsentQueue:
         """
         entry = self._entry_for(job, result)._replace(size=size)
         heapq.heappush(self._heaps[entry.processor].demanding.setdefault(demand, []), entry)
+
+    def remove_jobs(self, job_ids: Container[int]) -> None:
+        """Remove the instances of these jobs.  This visits the whole queue."""
+        for heap in chain(*self._heaps.values()):
+            heap[:] = sorted(entry for entry in heap if entry.job_id not in job_ids)
 
     def _entry_for(self, job: StoredJob, result: Result) -> _QueueEntry:
         job_id = job.workunit.id

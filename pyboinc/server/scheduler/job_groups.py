@@ -3,7 +3,7 @@
 To the database and the scheduling policy, a group's task is only that of its leader.  The followers
 are *promised* to it: they are kept out of the queue, but remain unsent.  Each is recorded as sent
 when its outcome arrives, or when it turns out to be long.  So one that never runs leaves no trace,
-and a server that has forgotten its promises has a few seconds of work repeated at worst.
+and a promise can be taken back at any time, at the price of some seconds of repeated work.
 
 A group's files are named after its leader, its followers and their code and inputs.  The project
 signs these names, so an upload shows by itself which jobs it may report.
@@ -20,7 +20,7 @@ from math import ceil
 from typing import NamedTuple
 
 from pyboinc.config.limits import MIN_ESTIMATED_FPOPS, TYPICAL_FLOPS, Limits
-from pyboinc.jobs.project import Result, ServerState
+from pyboinc.jobs.project import Outcome, Result, ServerState
 from pyboinc.server.batch.jobs import BatchJobs
 from pyboinc.server.batch_database.processors import Processor
 from pyboinc.server.batch_database.records import STORED_LIMITS, JobResult, StoredJob, workunit_id
@@ -40,6 +40,8 @@ _PROMISE_SECONDS = 60.0  # after the task was sent, and again after its leader h
 _GROUPS_PER_CORE = 2
 _MIN_DELAY_BOUND = 600.0  # a follower has the deadline of its leader
 
+# These precede a leader's name in the table `served`.
+_GROUP_KEY = "group of "
 _LONG_FOLLOWER_KEY = "long follower of "
 
 GROUP_SUFFIX = "_g(?P<mask>[0-9a-f]{1,64})x[0-9a-f]{16}"
@@ -54,7 +56,7 @@ GROUP_FILE_PATTERN = re.compile(
 class GroupFile(NamedTuple):
     """What the name of a group's file says."""
 
-    leader: str  # the name of its instance
+    leader: Result
     followers: list[StoredJob]
     is_current: bool  # whether they still have the code and inputs with which they were sent
 
@@ -79,15 +81,36 @@ class JobGroups:
         self._was_last_output_sealed = True
         self._recent_seconds: deque[float] = deque(maxlen=8)  # of the latest successful jobs
         self.max_file_size = min(jobs.max_output, MAX_OUTPUT)  # it is read into memory
-        sql = "select name, value from served where name like ?"
-        rows = jobs.store.execute(sql, (f"{_LONG_FOLLOWER_KEY}%",))
-        self.long_followers: dict[str, str] = {
-            key.removeprefix(_LONG_FOLLOWER_KEY): follower for key, follower in rows
-        }
+        self.long_followers = self._load(_LONG_FOLLOWER_KEY)
         """The instance that a task has continued with after its group has closed, by the task.
 
         It is empty if that job has gone to another task, or is not needed.
         """
+        self._restore_groups()
+
+    def _load(self, prefix: str) -> dict[str, str]:
+        sql = "select name, value from served where name like ?"
+        rows = self._jobs.store.execute(sql, (f"{prefix}%",))
+        return {key.removeprefix(prefix): value for key, value in rows}
+
+    def _save(self, key: str, value: str | None) -> None:
+        stage = self._jobs.store.stage_statement
+        if value is None:
+            stage(key, "delete from served where name = ?", (key,))
+        else:
+            stage(key, "replace into served values (?, ?)", (key, value))
+
+    def _restore_groups(self) -> None:
+        """Keep an earlier server's promises, since the hosts still have those tasks."""
+        promised: set[int] = set()
+        for stem in self._load(_GROUP_KEY).values():
+            if file := self.find_file(f"{stem}.in"):
+                ids = [job.workunit.id for job in file.followers if file.is_current]
+                group = self._add_group(file.leader, stem, ids)
+                group.has_leader_ended = file.leader.outcome == Outcome.SUCCESS
+                promised.update(ids)
+        if promised:
+            self._jobs.unsent.remove_jobs(promised)
 
     # Forming groups.
 
@@ -102,10 +125,14 @@ class JobGroups:
         taken = {each.workunit.id: each for each in self._take_followers(job, count)}
         if ids := sorted(taken):
             followers = [taken[job_id] for job_id in ids]
-            host = result.host or ""
-            expires_at = self._jobs.now() + _PROMISE_SECONDS
-            group = _Group(host, self._stem(result.name, job, followers), ids, expires_at)
-            self._groups.setdefault(host, {})[result.name] = group
+            stem = self._stem(result.name, job, followers)
+            self._add_group(result, stem, ids)
+            self._save(_GROUP_KEY + result.name, stem)
+
+    def _add_group(self, leader: Result, stem: str, promised: list[int]) -> _Group:
+        group = _Group(leader.host or "", stem, promised, self._jobs.now() + _PROMISE_SECONDS)
+        self._groups.setdefault(group.host, {})[leader.name] = group
+        return group
 
     def _expected_seconds(self, job: StoredJob) -> float:
         """Err on the short side, since the leader's real time may only lower the promise."""
@@ -199,7 +226,7 @@ class JobGroups:
         ids = [workunit_id(self._jobs.batch, sequence) for sequence in sequences]
         leader, *followers = (self._jobs.job(job_id, ids) for job_id in ids)
         stem = self._stem(match["leader"], leader, followers)
-        return GroupFile(match["leader"], followers, name == stem + match["suffix"])
+        return GroupFile(leader.results[0], followers, name == stem + match["suffix"])
 
     def read_inputs(self, name: str) -> bytes | None:
         """Return the content of the file *name*; None if that is no group's input."""
@@ -237,6 +264,7 @@ class JobGroups:
         """Return to the queue what is still promised to the task *leader* at *host*."""
         if group := self._groups.get(host, {}).pop(leader, None):
             self._keep_promises(group, 0)
+            self._save(_GROUP_KEY + leader, None)
             if not self._groups[host]:
                 del self._groups[host]
 
@@ -269,14 +297,11 @@ class JobGroups:
 
     def add_long_follower(self, leader: str, follower: str) -> None:
         """Record what the task *leader* has continued with, unless that is known."""
-        key = _LONG_FOLLOWER_KEY + leader
-        values = key, self.long_followers.setdefault(leader, follower)
-        self._jobs.store.stage_statement(key, "replace into served values (?, ?)", values)
+        self._save(_LONG_FOLLOWER_KEY + leader, self.long_followers.setdefault(leader, follower))
 
     def forget_task(self, name: str) -> None:
         if self.long_followers.pop(name, None) is not None:
-            key = _LONG_FOLLOWER_KEY + name
-            self._jobs.store.stage_statement(key, "delete from served where name = ?", (key,))
+            self._save(_LONG_FOLLOWER_KEY + name, None)
 
     def with_long_followers(
         self, request: SchedulerRequest, find_result: Callable[[str], Result | None]

@@ -212,12 +212,13 @@ class Scheduler:
         if result is None or host is None:
             return
         if group := self._project.groups.find_file(file_name):
-            self._record_group(host, result, group, file_name)
+            self._record_group(host, group, file_name)
         elif seal := _read_seal(self._incoming.path(file_name)):
             self._record_end(host, sealed_task(result.name, seal, {file_name: digest}))
         self._dispatcher.phases.update(host.name, has_task_ended=True)
 
-    def _record_group(self, host: Host, leader: Result, group: GroupFile, file_name: str) -> None:
+    def _record_group(self, host: Host, group: GroupFile, file_name: str) -> None:
+        leader = group.leader
         groups = self._project.groups
         try:
             data = disk.read_bounded(self._incoming.path(file_name), groups.max_file_size)

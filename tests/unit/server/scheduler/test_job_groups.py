@@ -116,12 +116,14 @@ def test_next_round_is_grouped_too(bench):
     assert followers_of(bench, group.client.tasks["1_2_0"]) == [3, 4]
 
 
-def test_outcomes_count_although_the_server_has_restarted(bench):
+def test_promises_and_outcomes_count_although_the_server_has_restarted(bench):
     group = Group(bench)
     bench.reopen()
-    group.upload(ended(0), ended(1), ended(2))
+    assert len(bench.jobs.unsent) == 0
+    group.upload(ended(0), ended(1))
     group.end_leader()
-    assert bench.jobs.tally.done == 4
+    bench.reopen()
+    assert (bench.jobs.tally.done, len(bench.jobs.unsent)) == (3, 1)
 
 
 def test_outcomes_of_replaced_code_are_ignored(bench):
@@ -230,7 +232,7 @@ def test_cancelled_long_follower_has_its_task_aborted(bench):
 def test_long_follower_that_has_gone_to_another_host_has_its_task_aborted(bench):
     group = Group(bench, jobs=2)
     group.end_leader()
-    bench.reopen()
+    _fall_silent(bench, group)
     bench.client(cpid="2" * 32).ask()
     group.upload(FollowerReport(0))
     assert list(names_in_reply(group.client.ask(), "result_abort")) == [LEADER]
