@@ -128,7 +128,7 @@ class JobSizes:
     _MIN_GAIN = 10.0  # about the time that a new job needs to reach a host
     # Shorter times are mostly noise.  Even a job with `_MAX_CALLS` such calls takes only seconds.
     _MIN_CALL_SECONDS = 0.005
-    _MAX_UNTIMED_CALLS = 20  # with calls of a second, a job is then as long as one in a lab
+    _MAX_UNTIMED_CALLS = 60  # a job stops early after about as many seconds
     _CORES_IF_UNKNOWN = 32
     _MIN_CORES_IF_OPEN = 8  # for a project to which more hosts may still attach
 

@@ -256,6 +256,7 @@ class Dispatcher:
             due_at = self._jobs.now() + REQUEST_SECONDS
             cpus = min(host.cpus, _MAX_COUNTED_CORES)
             self._hosts[host.name] = HostActivity(cpus, due_at, usable_cpus=cpus)
+            self._loads.note_first_request(host.name)
             self._count_processors(host)
         activity = self._hosts[host.name]
         if activity.uploads:

@@ -52,6 +52,7 @@ class HostLoads:
         self._workers = workers if processor is Processor.CORE else 0
         self.idle_workers = 0
         self.cores_about_to_ask = 0  # of a lab's computers that this batch has not heard from yet
+        self._about_to_ask: dict[str, int] = {}  # the same, by host
         self._job_cores = 1  # of the job that was sent last
         self._last_sent_at = self._jobs.now()
         self._shortest_delay_bound = math.inf  # of the jobs that hosts have had
@@ -130,8 +131,13 @@ class HostLoads:
 
     def count_cores_about_to_ask(self) -> None:
         since = self._jobs.now() - policy.FETCH_SECONDS
-        self.cores_about_to_ask = sum(
-            host.gpus if self._processor is Processor.GPU else host.cpus // self._job_cores
+        is_for_gpus = self._processor is Processor.GPU
+        self._about_to_ask = {
+            host.name: host.gpus if is_for_gpus else host.cpus // self._job_cores
             for host in self._registry.all_hosts()
             if host.last_rpc > since and host.name not in self._hosts
-        )
+        }
+        self.cores_about_to_ask = sum(self._about_to_ask.values())
+
+    def note_first_request(self, host: str) -> None:
+        self.cores_about_to_ask -= self._about_to_ask.pop(host, 0)

@@ -72,7 +72,7 @@ def test_untimed_job_stops_after_one_long_call() -> None:
     ("calls", "hosts", "client_cores", "settings", "jobs"),
     [
         pytest.param(8, LAB, 2, {}, [4, 4], id="few"),
-        pytest.param(120, LAB, 2, {}, [20] * 4, id="many"),
+        pytest.param(500, LAB, 2, {}, [60] * 4, id="many"),
         pytest.param(3, LAB, 4, {}, [1] * 3, id="a core for each"),
         pytest.param(8, LAB, 0, {}, [1] * 8, id="no client"),
         pytest.param(8, VOLUNTEERS, 2, {}, [1] * 8, id="project"),

@@ -57,9 +57,13 @@ def followers_of(bench, task):
     return [job.details.sequence for job in bench.project.groups.find_file(name).followers]
 
 
-def test_each_core_gets_an_equal_share(bench):
-    bench.create(8)
+@pytest.mark.parametrize("is_expected", [False, True])
+def test_each_core_gets_an_equal_share(bench, is_expected):
     client = bench.client(cpus=2)
+    if is_expected:
+        client.ask()
+        bench.reopen()
+    bench.create(8)
     client.ask()
     groups = {name: followers_of(bench, task) for name, task in client.tasks.items()}
     assert groups == {"1_0_0": [1, 2, 3], "1_4_0": [5, 6, 7]}
