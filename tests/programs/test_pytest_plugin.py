@@ -21,7 +21,6 @@ from disks.file_trees import write_tree
 from pyboinc_simulator.checks import for_pytest
 from pyboinc_simulator.testing.slave_runs import SlaveFailed
 from runs.cli_apps import run_cli
-from runs.doc_sessions import section
 from source import ROOT
 
 from pyboinc import Job, pyboinc_master
@@ -133,15 +132,14 @@ def test_pytest_discovers_plugin() -> None:
 
 def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "pytest.md").read_text("utf-8")
-    text = section(page, "## Test one job") + section(page, "## The fixtures in detail")
-    blocks = re.findall(r"```python\n(?:# (\w+\.py)\n)?(.*?)```", text, re.DOTALL)
+    blocks = re.findall(r"```python\n(?:# (\w+\.py)\n)?(.*?)```", page, re.DOTALL)
     for name, code in blocks:
         with (tmp_path / (name or "test_app.py")).open("a") as file:
             file.write(code.replace("seeds(5)", "seeds(2)") + "\n")
     before = sorted(os.listdir(tmp_path))
     run = run_pytest(tmp_path, "-W", "error", asserts="rewrite")
     assert run.returncode == 0, run.stdout + run.stderr
-    assert "9 passed" in run.stdout
+    assert "7 passed" in run.stdout
     assert sorted(os.listdir(tmp_path)) == before
 
 
