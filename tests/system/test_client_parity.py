@@ -82,7 +82,8 @@ from pyboinc import pyboinc_call, pyboinc_master
 
 SOON = {{"delay_bound": {delay_bound}, "fpops": 1e9}}
 LIMITS = {{"error": {{"max_errors": 1}}, "crash": {{"max_errors": 1}}, "outvoted": {{"quorum": 3}},
-          "late": SOON, "offline": SOON}}
+          "late": SOON, "offline": SOON,
+          "cancelled": {{"delay_bound": 86400}}}}  # unlike the others, so that it is not grouped
 
 told = []
 

@@ -67,7 +67,11 @@ def read_task_report(text: str) -> TaskReport:
     """
     before, _, rest = text.partition("<stderr_txt>")
     stderr, _, after = rest.rpartition("</stderr_txt>")
-    message = before + after
+    return read_ending(stderr, before + after)
+
+
+def read_ending(stderr: str, message: str = "") -> TaskReport:
+    """Find out from a slave's *stderr* and the client's *message* how the slave has ended."""
     signal = status = 0
     if match := _SIGNAL_LINE_PATTERN.search(stderr):
         signal = int(match[1])

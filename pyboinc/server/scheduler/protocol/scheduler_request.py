@@ -488,13 +488,14 @@ def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:
 
 def sealed_task(name: str, seal: Seal, files: Mapping[str, str]) -> FinishedTask:
     """Return the report that *seal* stands for; without *files*, the task *name* has failed."""
-    stderr = client_stderr.TaskReport.of(seal.stderr.decode("utf-8", "replace"))
+    text = seal.stderr.decode("utf-8", "replace")
+    stderr = client_stderr.TaskReport.of(text) if files else client_stderr.read_ending(text)
     return FinishedTask(
         name=name,
-        exit_status=0 if files else stderr.signal or stderr.status or 1,
+        exit_status=0 if files else (stderr.signal or stderr.status or 1),
         client_state=ClientState.FILES_UPLOADED if files else ClientState.COMPUTE_ERROR,
         elapsed=seal.elapsed,
-        signal=not files and stderr.signal > 0,
+        signal=stderr.signal > 0,
         stderr=_readable_stderr(stderr),
         files=files,
         measurements=known_values(

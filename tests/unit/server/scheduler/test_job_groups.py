@@ -109,6 +109,12 @@ def test_each_follower_has_its_own_outcome_and_attempts(bench):
     bench.check()
 
 
+@pytest.mark.parametrize(("line", "status"), [("ended by signal 11", 11), ("exit status 3", 3)])
+def test_followers_exit_status_is_recorded(bench, line, status):
+    Group(bench).upload(ended(0, f"\npyboinc: {line}\n".encode(), output=b""))
+    assert bench.jobs.store.find_job("1_1").results[0].exit_status == status
+
+
 def test_next_round_is_grouped_too(bench):
     group = Group(bench, jobs=2)
     group.end_leader()
