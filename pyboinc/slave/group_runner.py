@@ -56,14 +56,14 @@ _MAX_FAILURES_IN_A_ROW = 3  # then the host may be at fault, and would fail all 
 
 def run_group(slot: str) -> None:
     """Run the group in *slot*, and exit.  This returns only in a child, which is to run one job."""
-    group = _Group(slot)
+    group = _GroupTask(slot)
     if group.is_child_after_leader() or group.is_child_after_followers():
         return
     write_bytes(os.path.join(slot, FINISHED_FILE), b"0\n")
     os._exit(0)
 
 
-class _State:
+class _GroupState:
     """What a group must know after a restart."""
 
     def __init__(self, slot: str) -> None:
@@ -82,11 +82,11 @@ class _State:
         write_atomically(self._path, json.dumps(saved).encode())
 
 
-class _Group:
+class _GroupTask:
     def __init__(self, slot: str) -> None:
         self._slot = slot
         self._task = Task(slot)
-        self._state = _State(slot)
+        self._state = _GroupState(slot)
         max_size, *self._inputs = unpack(read_bytes(self._task.resolve(INPUTS_FILE))) or [b""]
         if not max_size.isdigit():
             raise SlaveError("the inputs of this task's further jobs are damaged")

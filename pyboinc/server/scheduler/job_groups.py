@@ -62,7 +62,7 @@ class GroupFile(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Group:
+class _SentGroup:
     host: str
     stem: str  # of its files' names
     promised: list[int]  # the IDs of the jobs, in the order in which they run
@@ -77,7 +77,7 @@ class JobGroups:
     def __init__(self, jobs: BatchJobs, spool: AppendLog) -> None:
         self._jobs = jobs
         self._spool = spool
-        self._groups: dict[str, dict[str, _Group]] = {}  # by the names of host and leader
+        self._groups: dict[str, dict[str, _SentGroup]] = {}  # by the names of host and leader
         self._was_last_output_sealed = True
         self._recent_seconds: deque[float] = deque(maxlen=8)  # of the latest successful jobs
         self.max_file_size = min(jobs.max_output, MAX_OUTPUT)  # it is read into memory
@@ -129,8 +129,8 @@ class JobGroups:
             self._add_group(result, stem, ids)
             self._save(_GROUP_KEY + result.name, stem)
 
-    def _add_group(self, leader: Result, stem: str, promised: list[int]) -> _Group:
-        group = _Group(leader.host or "", stem, promised, self._jobs.now() + _PROMISE_SECONDS)
+    def _add_group(self, leader: Result, stem: str, promised: list[int]) -> _SentGroup:
+        group = _SentGroup(leader.host or "", stem, promised, self._jobs.now() + _PROMISE_SECONDS)
         self._groups.setdefault(group.host, {})[leader.name] = group
         return group
 
@@ -253,7 +253,7 @@ class JobGroups:
         if not count:
             self.dissolve(group.host, result.name)
 
-    def _keep_promises(self, group: _Group, count: int) -> None:
+    def _keep_promises(self, group: _SentGroup, count: int) -> None:
         for job_id in group.promised[count:]:
             job = self._jobs.job(job_id)
             if job.results[0].server_state == ServerState.UNSENT:
