@@ -111,6 +111,10 @@ class ServedRun:
         )
 
 
+WITHOUT_GROUPS = "--max-output=100000000"
+"""With this flag, each job is a task of its own, which a test can find at its client."""
+
+
 def command(clients: int, *flags: str) -> tuple[str, ...]:
     """Return the command that runs the master with this many real *clients*."""
     return (sys.executable, "app_master.py", f"--boinc-clients={clients}", *flags)

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 from job_hosts import pythons
-from job_hosts.boinc_lab import BOINC, ServedRun, command, wait_for_success
+from job_hosts.boinc_lab import BOINC, WITHOUT_GROUPS, ServedRun, command, wait_for_success
 from launching.starter import WITHOUT_FORKING
 from runs.masters import Workdir, finish
 from servers.served_masters import install_keys, make_workdir
@@ -116,7 +116,8 @@ def test_four_clients_complete_twenty_jobs(tmp_path: Path) -> None:
     workdir = make_workdir(tmp_path / "job", 20)
     program = _build_app_version(workdir)
     start = time.monotonic()
-    harness = ServedRun(workdir, workdir.start(command=command(4, "--signing-key=key.pem")))
+    master = workdir.start(command=command(4, "--signing-key=key.pem", WITHOUT_GROUPS))
+    harness = ServedRun(workdir, master)
     run = wait_for_success(harness)
     print(f"20 jobs on 4 clients in {time.monotonic() - start:.0f} s")
 
@@ -149,7 +150,8 @@ def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     install_keys(workdir / ".pyboinc/local")
     # The endless jobs are stragglers.  Their backups would add to the instances counted below.
     master = workdir.start(
-        command=command(2, "--max-errors=1", "--max-backups=0"), environ=WITHOUT_FORKING
+        command=command(2, "--max-errors=1", "--max-backups=0", WITHOUT_GROUPS),
+        environ=WITHOUT_FORKING,
     )
     harness = ServedRun(workdir, master)
     for number in (0, 1, 6):
