@@ -140,4 +140,5 @@ class Watcher:
                 nap = min(2 * nap, LONGEST_NAP_SECONDS)
             if self._task.is_orphan():
                 self._exit(0)
+            self._task.receive("heartbeat")
             order = self._handle_next_order()
