@@ -46,6 +46,14 @@ class PoolSnapshots:
         self._initializer = initializer
         self._has_gpu = bool(device_for(session.master.batch.settings.limits))
         self._private_files = private_files
+        self._copies = None
+        if private_files:
+            # Not in `drop`, which a thread may run while another pool forks.  The workers of that
+            # pool would wait forever for the import to end.
+            with unshadowed_imports():
+                from pyboinc.pools.local.private_files.copy_directory import CopyDirectory
+
+            self._copies = CopyDirectory(str(session.master.batch.directory.state))
         self.options = options
         self._cell = 0  # the number of the notebook cell that submitted the latest call
         self._snapshots: dict[object, FunctionSnapshot] = {}
@@ -165,11 +173,8 @@ class PoolSnapshots:
         for snapshot in self.taken():
             if snapshot.copy:
                 snapshot.copy.stop(signal_number)
-        if self._private_files and self._snapshots:
-            with unshadowed_imports():
-                from pyboinc.pools.local.private_files.copy_directory import CopyDirectory
-
-            CopyDirectory(str(self._session.master.batch.directory.state)).remove_unused()
+        if self._copies and self._snapshots:
+            self._copies.remove_unused()
         self._snapshots.clear()
 
 

@@ -1014,6 +1014,25 @@ def test_cancel_and_shutdown_match_process_pool_executor(tmp_path: Path) -> None
     ], ran.stderr
 
 
+ENDS_IN_THE_BACKGROUND = """
+import sys, threading
+import pyboinc
+
+pool = pyboinc.Executor(1)
+pool.submit(len, "").result()
+before = set(sys.modules)
+pool.shutdown(wait=False)
+for thread in threading.enumerate()[1:]:
+    thread.join()
+print(sorted(set(sys.modules) - before))
+"""
+
+
+def test_pool_that_ends_in_the_background_imports_nothing(tmp_path: Path) -> None:
+    """The next pool may fork meanwhile.  Its workers would wait for that import forever."""
+    assert Script(tmp_path, ENDS_IN_THE_BACKGROUND).run_script().stdout == "[]\n"
+
+
 def test_quick_calls_are_grouped_into_few_jobs(tmp_path: Path) -> None:
     text = "from pyboinc import Executor\nprint(sum(Executor(2).map(abs, range(3_000))))"
     script = Script(tmp_path, text)
