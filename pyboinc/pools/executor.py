@@ -113,9 +113,12 @@ class ProcessPoolExecutor(concurrent.futures.ProcessPoolExecutor):
         # The base class is not initialized.  It is there only for libraries that test for it.
         if job_process.is_in_job:
             raise PyboincError("Executors cannot be nested: use ProcessPoolExecutor inside a job")
+        if max_workers is not None and max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
+        self._requested_workers = max_workers
+        if simulation_hooks.has_one_worker:
+            max_workers = 1
         if max_workers is not None:
-            if max_workers <= 0:
-                raise ValueError("max_workers must be greater than 0")
             # A `PoolSize` is only the size of the pool, not a request for local workers.
             asks_for_workers = settings.get("workers") is not None
             settings["workers"] = max_workers if asks_for_workers else config.PoolSize(max_workers)
@@ -133,14 +136,11 @@ class ProcessPoolExecutor(concurrent.futures.ProcessPoolExecutor):
         if private_files is None:
             private_files = self._private_files
         show_errors_briefly()  # PyBOINC's own errors need no traceback
-        self._requested_workers = max_workers
         bound_initializer = functools.partial(initializer, *initargs) if initializer else None
         if private_files:
             mp_context = None
         elif mp_context is None:
             mp_context = _chosen_context()
-        if simulation_hooks.has_one_worker:
-            max_workers = 1
         if simulation_hooks.has_new_worker_for_each_call:
             max_tasks_per_child = 1
         options = WorkerOptions(mp_context, max_workers, max_tasks_per_child)
