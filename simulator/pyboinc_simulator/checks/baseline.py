@@ -31,11 +31,8 @@ from pyboinc_simulator.checks import portability, protection, shared_worker
 from pyboinc_simulator.checks.causes import file_collisions, random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.local_comparison import compare_with_local_run
-from pyboinc_simulator.checks.running.experiments import (
-    Experiments,
-    end_of_stderr,
-    exit_text,
-)
+from pyboinc_simulator.checks.running.exits import end_of_stderr, exit_text
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.probe import Probe
 

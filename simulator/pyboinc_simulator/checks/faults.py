@@ -31,7 +31,8 @@ from pyboinc_simulator.checks import failed_job, master_restart, order
 from pyboinc_simulator.checks.causes.miscounted_failures import without_remarks
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.running.budget import OutOfTime
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments, NotObserved
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.checks.running.shrink import shrink
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks

@@ -24,12 +24,8 @@ from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks import portability, shared_worker
 from pyboinc_simulator.checks.causes import random_seeds
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.running.experiments import (
-    Experiments,
-    NotObserved,
-    end_of_stderr,
-    exit_text,
-)
+from pyboinc_simulator.checks.running.exits import end_of_stderr, exit_text
+from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.local_runs import (
     calls_vary,

@@ -9,7 +9,8 @@ from pyboinc_simulator.answers.lines import ChangeKind, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.causes import random_seeds
 from pyboinc_simulator.checks.findings import Finding, Severity
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.probes.probe import MASTER_TRAITS, Trait
 
 ALL_TRAITS = Scenario.of(*(Event(Kind.MASTER_HAS, name=trait) for trait in MASTER_TRAITS))

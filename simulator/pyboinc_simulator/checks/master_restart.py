@@ -27,7 +27,8 @@ from pyboinc_simulator.checks.causes.master_restart_causes import (
     writes_of,
 )
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments, require_observed
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments, require_observed
 
 NAME = "master-restart"
 

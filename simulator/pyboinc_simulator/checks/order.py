@@ -13,7 +13,8 @@ from pyboinc_simulator.campaign.scenario import ORDER_KINDS, Event, Kind, Scenar
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks.causes import file_collisions
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments
 from pyboinc_simulator.checks.running.shrink import shrink
 

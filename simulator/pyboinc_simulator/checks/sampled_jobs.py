@@ -11,7 +11,8 @@ from pyboinc.utils.messages.formatting import pluralize, shorten_list
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks import baseline, portability
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.running.experiments import Experiments, end_of_stderr, exit_text
+from pyboinc_simulator.checks.running.exits import end_of_stderr, exit_text
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.early_stop import LAST_CHECKPOINT
 from pyboinc_simulator.probes.probe import Probe, SlaveStep

@@ -52,9 +52,9 @@ from pyboinc_simulator.checks.registry import (
     ComparedData,
 )
 from pyboinc_simulator.checks.running.budget import OutOfTime
+from pyboinc_simulator.checks.running.compared_run import TOLERANCE_HINT
 from pyboinc_simulator.checks.running.experiments import (
     NEEDS_ANSWER,
-    TOLERANCE_HINT,
     Experiments,
     LeftOut,
     NotObserved,

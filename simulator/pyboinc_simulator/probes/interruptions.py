@@ -35,8 +35,9 @@ from pyboinc_simulator.probes.probe import (
     MAX_PAUSES,
     SlaveStep,
 )
-from pyboinc_simulator.probes.repairs import JobRepairer, loop_variables, main_loop
+from pyboinc_simulator.probes.repairs import JobRepairer
 from pyboinc_simulator.probes.shared_files import SharedFiles
+from pyboinc_simulator.probes.slave_source import loop_variables, main_loop
 
 _FILE_EVENTS = file_events.events_of(file_events.OPEN, file_events.RENAME, file_events.DATABASE)
 EVENTS = *_FILE_EVENTS, *process_events.START_EVENTS, "tempfile.mkdtemp"

@@ -9,12 +9,11 @@ differs from the saved one, and puts back the parts that the ``JobRepair`` names
 from __future__ import annotations
 
 import ast
-import linecache
 import os
 import pickle
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FrameType
@@ -34,62 +33,7 @@ from pyboinc_simulator.probes.probe import (
     StateLoss,
 )
 from pyboinc_simulator.probes.resumed_entropy import ResumedEntropy
-
-
-def loop_around(file: str, line: int) -> ast.For | ast.While | None:
-    """Return the innermost loop that contains this line."""
-    loops = (
-        node
-        for node in ast.walk(ast.parse("".join(linecache.getlines(file))))
-        if isinstance(node, ast.For | ast.While) and node.lineno <= line <= (node.end_lineno or 0)
-    )
-    return max(loops, key=lambda loop: loop.lineno, default=None)
-
-
-def last_assignment(file: str, lines: Sequence[int], name: str) -> ast.stmt | None:
-    """Return the statement on these executed *lines* that last assigns the variable *name*.
-
-    Return None if a later line uses the variable, and so may change it in place.
-    """
-    tree = ast.parse("".join(linecache.getlines(file)))
-    uses = {
-        node.lineno
-        for node in ast.walk(tree)
-        if isinstance(node, ast.expr) and ast.unparse(node) == name
-    }
-    assignments = {
-        line: statement
-        for statement in ast.walk(tree)
-        if isinstance(statement, ast.Assign | ast.AnnAssign | ast.AugAssign)
-        for node in ast.walk(statement)
-        if isinstance(getattr(node, "ctx", None), ast.Store) and ast.unparse(node) == name
-        for line in range(statement.lineno, (statement.end_lineno or 0) + 1)
-    }
-    return assignments.get(next((line for line in reversed(lines) if line in uses), 0))
-
-
-def main_loop(stack: Iterable[tuple[str, int]]) -> str:
-    """Return the first loop around the lines of *stack*, as ``app_slave.py:7``; "" if none."""
-    for file, line in stack:
-        if loop := loop_around(file, line):
-            return f"{os.path.basename(file)}:{loop.lineno}"
-    return ""
-
-
-def loop_variables(stack: Iterable[tuple[str, int]]) -> list[str]:
-    """Return what the first loop around *stack* assigns or tests, such as ``state['step']``."""
-    for file, line in stack:
-        if loop := loop_around(file, line):
-            return list(_variables_in(loop.target if isinstance(loop, ast.For) else loop.test))
-    return []
-
-
-def _variables_in(node: ast.AST) -> Iterator[str]:
-    if isinstance(node, ast.Name | ast.Attribute | ast.Subscript):
-        yield ast.unparse(node)
-        return
-    for child in ast.iter_child_nodes(node):
-        yield from _variables_in(child)
+from pyboinc_simulator.probes.slave_source import expressions_in, last_assignment, loop_around
 
 
 @dataclass
@@ -112,6 +56,7 @@ class JobRepairer:
         self._repair = repair
         self._is_resumed = observer.order.interruption is None
         self._directory = Path(observer.working_directory)
+        self._file_names = [*repair.watched_files, *repair.files]
         self._snapshot_file = Path(observer.order.slot).with_name("snapshot")
         self._snapshot = _JobSnapshot()
         self.entropy = ResumedEntropy(observer)
@@ -191,12 +136,10 @@ class JobRepairer:
         self._snapshot_file.write_bytes(pickle.dumps(self._snapshot))
 
     def _read_files(self) -> dict[str, bytes | None]:
-        names = *self._repair.watched_files, *self._repair.files
-        return {name: job_state.read_file(self._directory / name) for name in names}
+        return {name: job_state.read_file(self._directory / name) for name in self._file_names}
 
     def _read_flushed_files(self) -> dict[str, bytes | None]:
-        names = *self._repair.watched_files, *self._repair.files
-        job_state.flush({self._directory / name for name in names})
+        job_state.flush({self._directory / name for name in self._file_names})
         return self._read_files()
 
     def _variables(self, frame: FrameType) -> JobVariables:
@@ -223,18 +166,19 @@ class JobRepairer:
             if initial.get(name) != copy and current.get(name, copy) != copy
         ]
         for name in names:
-            prefixes = f"{name}.", f"{name}["
-            if not any(other.startswith(prefixes) for other in names):
-                loss = StateLoss.RESET if current[name] == initial.get(name) else StateLoss.ALTERED
-                texts = {"saved": saved[name].text, "resumed": current[name].text}
-                missing = (
-                    part for part in saved if part.startswith(prefixes) and part not in current
-                )
-                texts["missing"] = next(missing, "")
-                if variables.is_generator(name):
-                    texts[GENERATOR] = "yes"
-                texts |= self._describe_restoring(name, current)
-                self._observer.record(loss, name, texts)
+            if any(_is_part(other, name) for other in names):
+                continue  # its parts say more precisely what has changed
+            missing = (part for part in saved if _is_part(part, name) and part not in current)
+            details = {
+                "saved": saved[name].text,
+                "resumed": current[name].text,
+                "missing": next(missing, ""),
+            }
+            if variables.is_generator(name):
+                details[GENERATOR] = "yes"
+            details |= self._describe_restoring(name, current)
+            loss = StateLoss.RESET if current[name] == initial.get(name) else StateLoss.ALTERED
+            self._observer.record(loss, name, details)
 
     def _describe_restoring(self, name: str, current: dict[str, PickledValue]) -> dict[str, str]:
         """Return details on the line that has last assigned the variable *name*, if it restores it.
@@ -248,7 +192,7 @@ class JobRepairer:
             return {}
         initial = self._snapshot.initial
         loaded = {other for other, copy in current.items() if copy != initial.get(other)} - {name}
-        read = {ast.unparse(node) for node in ast.walk(assignment) if isinstance(node, ast.expr)}
+        read = expressions_in(assignment)
         is_restoring = (
             assignment.lineno not in self._snapshot.start_lines
             or not loaded.isdisjoint(read)
@@ -267,7 +211,7 @@ class JobRepairer:
         loop = loop_around(frame.f_code.co_filename, self._loop_line)
         assert loop is not None
         header = loop.iter if isinstance(loop, ast.For) else loop.test
-        used = {ast.unparse(node) for node in ast.walk(header) if isinstance(node, ast.expr)}
+        used = expressions_in(header)
         for name, copy in current.items():
             if name in used and copy.text.isdecimal() and copy != self._snapshot.initial.get(name):
                 self._observer.record(StateLoss.POSITION, name, {"resumed": copy.text})
@@ -280,3 +224,8 @@ class JobRepairer:
                 self._observer.record(StateLoss.GROWN if has_grown else StateLoss.REWRITTEN, name)
             elif name in self._snapshot.unflushed:
                 self._observer.record(StateLoss.UNFLUSHED, name)
+
+
+def _is_part(name: str, whole: str) -> bool:
+    """Whether *name* is an attribute or an item of *whole*, as ``state.step`` is of ``state``."""
+    return name.startswith((f"{whole}.", f"{whole}["))

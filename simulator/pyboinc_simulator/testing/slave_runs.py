@@ -28,7 +28,7 @@ from pyboinc.utils.messages.formatting import pluralize
 from pyboinc.worker import processes
 from pyboinc.worker.local_gpus import device_for
 from pyboinc_simulator.answers.returned_files import returned_files
-from pyboinc_simulator.checks.running.experiments import exit_text
+from pyboinc_simulator.checks.running.exits import exit_text
 from pyboinc_simulator.probes import debugger
 from pyboinc_simulator.probes.launcher import ProbedJob, ProbeResult
 from pyboinc_simulator.probes.local_device import NO_GPU_NOTE

@@ -17,7 +17,8 @@ from pyboinc_simulator.campaign.run_files import Leftover
 from pyboinc_simulator.campaign.scenario import WRITE_KILL_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.checks.causes import leftover_fixes
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.shrink import narrow_down
 
 BEFORE_FIRST_RESULT = Scenario.of(Event(Kind.KILLED, number=0))

@@ -19,15 +19,11 @@ from __future__ import annotations
 
 import math
 import os
-import re
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 
 from pyboinc.errors import PyboincError
-from pyboinc.utils.introspection.user_code import is_users_file
-from pyboinc.utils.messages.formatting import excerpt
 from pyboinc_simulator.answers.compare import Answer, Comparison, compare
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.campaign import Campaign
@@ -35,21 +31,18 @@ from pyboinc_simulator.campaign.sample import choose_sample
 from pyboinc_simulator.campaign.scenario import KILL_KINDS, TIME_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import SimulatedRun
 from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT, NoEnd
-from pyboinc_simulator.checks.findings import CheckResult, Severity
+from pyboinc_simulator.checks.findings import CheckResult
 from pyboinc_simulator.checks.running.budget import (
     MIN_DEFAULT_SECONDS,
     ExperimentBudget,
     OutOfTime,
 )
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.exits import end_of_stderr, exit_text
 from pyboinc_simulator.checks.running.options import Options
 from pyboinc_simulator.probes.launcher import InternalError
 from pyboinc_simulator.probes.observer import describe_error
 from pyboinc_simulator.probes.probe import Trait
-
-TOLERANCE_HINT = (
-    "the numbers differ only a little; if that is acceptable, set `tolerance` under [simulate] in "
-    "pyboinc.toml"
-)
 
 NEEDS_ANSWER = "needs the program's answer, which --sample does not compute"
 
@@ -58,8 +51,6 @@ _MAX_EXTRA_SECONDS = 5.0
 """An optional experiment that needs more CPU time runs only if the user has set a time budget."""
 
 _EXTRAS_LEFT_OUT = "further experiments, because the jobs are long; --time-budget allows them"
-
-_STDERR_LINES_SHOWN = 20
 
 _SLOWDOWN = 10
 _GRACE_SECONDS = 20.0
@@ -75,16 +66,6 @@ _SPARE_JOBS = 1000
 _REPEAT_SCENARIOS = Scenario.of(Event(Kind.OTHER_HOSTS)), Scenario.of(Event(Kind.OTHER_SEEDS))
 """The scenarios of the first two repeats of the baseline."""
 
-_USELESS_ADVICE_PATTERN = re.compile(
-    r"^  replay: .*\n"
-    r"| \(try it here: pyboinc replay .*?\)"
-    r"|^.*: pyboinc rerun .*(\nand then: .*)?",
-    re.MULTILINE,
-)
-"""Matches advice on stderr that the user can't follow, as the run's job directory is deleted."""
-
-_FRAME_PATTERN = re.compile(r'^  File "(/[^"]*)", line \d+.*\n(?:    .*\n)*', re.MULTILINE)
-
 
 class NotObserved(PyboincError):
     """An experiment did not happen as planned, so its check is incomplete.
@@ -95,65 +76,6 @@ class NotObserved(PyboincError):
 
 class LeftOut(NotObserved):
     """An experiment needs what the user has left out with ``--sample``, so its check is skipped."""
-
-
-@dataclass(frozen=True)
-class ComparedRun:
-    """A *run*, and how its answer compares with the baseline's.  *run* is None if it did not end.
-
-    A run *breaks* if it does not end, or has another exit code than the baseline.  *breakage* then
-    holds the lines that show this; otherwise it is empty.
-    """
-
-    run: SimulatedRun | None
-    comparison: Comparison = field(default_factory=Comparison)
-    breakage: tuple[str, ...] = ()
-
-    @property
-    def change(self) -> ChangeKind:
-        return ChangeKind.VALUE if self.breakage else self.comparison.change
-
-    @property
-    def severity(self) -> Severity:
-        return Severity.ERROR if self.change.alters_answer else Severity.WARNING
-
-    @property
-    def evidence(self) -> tuple[str, ...]:
-        """The lines that show the user what has changed."""
-        worst = self.comparison.worst
-        is_small = worst and all(difference.is_small for difference in worst)
-        hint = (TOLERANCE_HINT,) if is_small and self.comparison.tolerance is None else ()
-        return self.breakage or (*self.comparison.lines, *hint)
-
-    @property
-    def effect(self) -> str:
-        """What has happened, as the beginning of a finding's title."""
-        return "the run breaks" if self.breakage else _EFFECTS[self.change]
-
-    @property
-    def location(self) -> str:
-        """The place in the user's code to blame.
-
-        That is the line that crashed, or the line that wrote a file that differs, or else the
-        function that handles results.
-        """
-        if self.run is None:
-            return ""
-        master_exit = self.run.last_exit
-        files = (self.run.files_used.get(difference.where) for difference in self.comparison.worst)
-        candidates = [master_exit.crash.location if master_exit.crash and self.breakage else ""]
-        candidates += [use.location for use in files if use is not None]
-        return next(filter(None, candidates), master_exit.report.handler)
-
-
-_EFFECTS = {
-    ChangeKind.NONE: "nothing changes",
-    ChangeKind.POSITION: "values change places",
-    ChangeKind.ROUNDING: "a float loses digits",
-    ChangeKind.LAYOUT: "a binary file changes",
-    ChangeKind.LEFTOVER: "more files are left",
-    ChangeKind.VALUE: "the answer changes",
-}
 
 
 class Experiments:
@@ -535,17 +457,3 @@ def require_observed(scenario: Scenario, run: SimulatedRun | None) -> None:
     missed += [event for event in time_changes if event.number > handled]
     if missed:
         raise NotObserved(f'"{missed[0]}" did not happen, or the program did not meet it')
-
-
-def exit_text(code: int) -> str:
-    return f"exit code {code}" if code >= 0 else f"signal {-code}"
-
-
-def end_of_stderr(stderr: str) -> tuple[str, ...]:
-    """Return the last lines of *stderr*, indented.
-
-    Traceback frames outside the user's code, and advice that does not apply here, are removed.
-    """
-    stderr = _FRAME_PATTERN.sub(lambda frame: frame[0] if is_users_file(frame[1]) else "", stderr)
-    lines = _USELESS_ADVICE_PATTERN.sub("", stderr).rstrip().splitlines()
-    return tuple(f"  {excerpt(line)}".rstrip() for line in lines[-_STDERR_LINES_SHOWN:])

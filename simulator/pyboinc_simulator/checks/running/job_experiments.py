@@ -26,12 +26,8 @@ from pyboinc_simulator.answers.returned_files import differing_files
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.findings import CheckResult
-from pyboinc_simulator.checks.running.experiments import (
-    Experiments,
-    NotObserved,
-    end_of_stderr,
-    exit_text,
-)
+from pyboinc_simulator.checks.running.exits import end_of_stderr, exit_text
+from pyboinc_simulator.checks.running.experiments import Experiments, NotObserved
 from pyboinc_simulator.probes.early_stop import LAST_CHECKPOINT
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import FOREIGN_TRAITS, Probe, Sharing, SlaveStep

@@ -32,7 +32,8 @@ from pyboinc_simulator.campaign.restarted_answer import abandoned_in_output
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.checks.findings import Severity
 from pyboinc_simulator.checks.running.budget import OutOfTime
-from pyboinc_simulator.checks.running.experiments import ComparedRun, Experiments
+from pyboinc_simulator.checks.running.compared_run import ComparedRun
+from pyboinc_simulator.checks.running.experiments import Experiments
 from pyboinc_simulator.checks.running.job_experiments import JobExperiments, line_at_fault
 from pyboinc_simulator.probes.clocks import FASTER_CLOCK_RATIO, TIMESTAMP_PATTERN
 from pyboinc_simulator.probes.launcher import ProbeResult

@@ -11,7 +11,7 @@ import pytest
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.lines import ChangeKind, Tolerance
 from pyboinc_simulator.answers.sameness import ProgramAnswer, Sameness
-from pyboinc_simulator.checks.running.experiments import TOLERANCE_HINT, ComparedRun
+from pyboinc_simulator.checks.running.compared_run import TOLERANCE_HINT, ComparedRun
 
 
 def compare_texts(sameness: Sameness, *texts: str):

@@ -9,7 +9,7 @@ import pytest
 from pyboinc_simulator.campaign.simulated_run import MasterExit, SimulatedRun
 from pyboinc_simulator.checks.findings import Finding, Severity
 from pyboinc_simulator.checks.reports.report_text import failure_text
-from pyboinc_simulator.checks.running.experiments import TOLERANCE_HINT
+from pyboinc_simulator.checks.running.compared_run import TOLERANCE_HINT
 from pyboinc_simulator.checks.running.read_options import read_options
 from pyboinc_simulator.checks.session import CheckReport
 from simulations.imitated_campaign import check_in_process
