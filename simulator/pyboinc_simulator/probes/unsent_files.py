@@ -71,7 +71,9 @@ class FileSupplier:
             return
         if os.path.lexists(path) or not observer.location():
             return
-        name = observer.name_of(path)
+        # A job's directory lies deeper than the user's, so a path out of it has surplus `..` parts.
+        directory = self._order.users_directory
+        name = os.path.relpath(os.path.join(directory, observer.name_of(path)), directory)
         original = self._original(name)
         if _is_data_file(original):
             observer.record_once(SlaveStep.LOOKUP, name)
