@@ -20,6 +20,7 @@ from pyboinc.config.table import physical_memory
 from pyboinc.jobs.backend_api import Job
 from pyboinc.jobs.backend_api.hosts import THIS_COMPUTER, Hosts
 from pyboinc.pools.simulation_hooks import JOBS_OF_A_POOL
+from pyboinc.slave.calls.overrun_watch import NEW_JOB_SECONDS
 
 _MAX_CALLS = 2_000
 """The most calls per job; a larger input would exceed the codec's limits for decoding."""
@@ -125,7 +126,7 @@ class JobSizes:
     # its jobs must be.
     _SECONDS_PER_HOST_CORE = 4.0
     _REQUEST_SECONDS = 6.0  # the interval between a client's scheduler requests
-    _MIN_GAIN = 10.0  # about the time that a new job needs to reach a host
+    _MIN_GAIN = NEW_JOB_SECONDS
     # Shorter times are mostly noise.  Even a job with `_MAX_CALLS` such calls takes only seconds.
     _MIN_CALL_SECONDS = 0.005
     _MAX_UNTIMED_CALLS = 60  # a job stops early after about as many seconds

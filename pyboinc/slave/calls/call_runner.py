@@ -236,7 +236,7 @@ class _CallRunner:
             self._add_report(index, report)
             if len(calls) > 1:
                 job.fraction_done((index + 1) / len(calls))
-                must_stop = watch.end_call() or current.must_stop()
+                must_stop = watch.end_call(len(calls) - index - 1) or current.must_stop()
                 if must_stop or self._output.must_end_job() or observer.has_read_placeholder:
                     break  # the submitting program puts the remaining calls into new jobs
         return index

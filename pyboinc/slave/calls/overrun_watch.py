@@ -14,6 +14,9 @@ from typing import Callable, Mapping
 
 from pyboinc.slave.calls.job_options import JobOptions
 
+NEW_JOB_SECONDS = 10.0
+"""About the time that a new job needs to reach a host."""
+
 _ATTACHMENT = "overrun seconds"
 
 
@@ -33,16 +36,23 @@ class OverrunWatch:
         self._clock = clock or monotonic
         self._job_start = self._call_start = self._clock()
         self._longest_call = 0.0
+        self._calls_ended = 0
 
-    def end_call(self) -> bool:
-        """Record that a call has ended; return whether the job has overrun.
+    def end_call(self, calls_left: int) -> bool:
+        """Record that a call has ended; return whether the *calls_left* should go to new jobs.
+
+        They stay if the job has not overrun, or if they would end before a new job could begin.
 
         The longest call does not count, because it says nothing about the remaining ones.  It may
         have loaded a model, which each new job would load again, or the host was suspended.  But if
         no call was timed before, nothing suggests that the others are shorter.
         """
         now = self._clock()
-        self._longest_call = max(self._longest_call, now - self._call_start)
+        latest_call = now - self._call_start
+        self._longest_call = max(self._longest_call, latest_call)
         self._call_start = now
+        self._calls_ended += 1
         elapsed = now - self._job_start
-        return elapsed - (0 if self._is_untimed else self._longest_call) > self._limit
+        has_overrun = elapsed - (0 if self._is_untimed else self._longest_call) > self._limit
+        seconds_left = calls_left * max(latest_call, elapsed / self._calls_ended)
+        return has_overrun and seconds_left > NEW_JOB_SECONDS

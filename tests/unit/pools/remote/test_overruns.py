@@ -48,7 +48,9 @@ def test_some_jobs_must_run_all_their_calls(tmp_path: Path) -> None:
     ("limit", "durations", "calls_run"),
     [
         (10, [1] * 5, 5),
-        (10, [0, 0, 4, 4, 4, 4, 4, 4], 6),
+        (10, [0, 0, 4, 4, 4, 4, 4, 4, 4], 6),
+        (10, [0, 0, 4, 4, 4, 4, 4, 4], 8),  # the last two end before a new job could begin
+        (10, [0] * 1000 + [500, 500, 500], 1002),
         (10, [500, 500, 500], 2),
         (10, [500, 0, 0, 0], 4),  # the first call loads a model
         (10, [0, 500, 0, 0], 4),  # the host was suspended
@@ -59,13 +61,13 @@ def test_job_stops_after_the_call_that_exceeds_the_limit(
     limit: float | None, durations: list[int], calls_run: int
 ) -> None:
     watch = OverrunWatch(overrun_attachments(limit), accumulate([0, *durations]).__next__)
-    verdicts = [watch.end_call() for _ in durations]
+    verdicts = [watch.end_call(left) for left in reversed(range(len(durations)))]
     assert [*verdicts[:-1], True].index(True) + 1 == calls_run
 
 
 def test_untimed_job_stops_after_one_long_call() -> None:
     attachments = {**overrun_attachments(60), **JobOptions(is_untimed=True).as_attachments()}
-    assert OverrunWatch(attachments, iter([0, 500]).__next__).end_call()
+    assert OverrunWatch(attachments, iter([0, 500]).__next__).end_call(calls_left=1)
 
 
 @pytest.mark.parametrize(
