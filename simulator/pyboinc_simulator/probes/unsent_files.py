@@ -71,9 +71,7 @@ class FileSupplier:
             return
         if os.path.lexists(path) or not observer.location():
             return
-        # A job's directory lies deeper than the user's, so a path out of it has surplus `..` parts.
-        directory = self._order.users_directory
-        name = os.path.relpath(os.path.join(directory, observer.name_of(path)), directory)
+        name = observer.name_of(path)
         original = self._original(name)
         if _is_data_file(original):
             observer.record_once(SlaveStep.LOOKUP, name)
