@@ -8,6 +8,7 @@ hosts thus take jobs from the same queue.
 
 from __future__ import annotations
 
+import gc
 import os
 import socket
 import sys
@@ -236,4 +237,5 @@ def main(arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # as in the emulator's server
     sys.exit(main(sys.argv[1:]))

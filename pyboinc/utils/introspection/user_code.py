@@ -60,11 +60,14 @@ def users_file(module: object) -> str:
     file = getattr(module, "__file__", None)
     if not isinstance(file, str):
         return ""
-    # An import sets the attribute on the module itself.  A class that imitates modules, as that of
-    # torch.ops does, may have a bare name there, which is not a file in the working directory.
-    if not os.path.isabs(file) and file == getattr(type(module), "__file__", None):
+    if file.startswith(os.sep):  # cheaper than `abspath`; a run asks about all modules many times
+        path = os.path.normpath(file)
+    elif file == getattr(type(module), "__file__", None):
+        # An import sets the attribute on the module itself.  A class that imitates modules, as that
+        # of torch.ops does, may have a bare name there, which is no file in the working directory.
         return ""
-    path = os.path.abspath(file)
+    else:
+        path = os.path.abspath(file)
     return path if is_users_file(path) else ""
 
 

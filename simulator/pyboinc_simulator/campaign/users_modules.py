@@ -16,6 +16,9 @@ from pyboinc.utils.introspection.user_code import is_users_file
 from pyboinc_simulator.repository import guard
 from pyboinc_simulator.repository.view import View
 
+_installed: dict[str, ModuleType] = {}
+"""The modules that are known not to be the user's.  Each run would look at thousands again."""
+
 
 @contextmanager
 def users_modules(view: View, directory: Path) -> Iterator[None]:
@@ -34,12 +37,13 @@ def _remove_modules(view: View, names: set[str]) -> dict[str, ModuleType]:
     prefixes = view.mirror, *view.trees
     removed = {}
     for name, module in list(sys.modules.items()):
-        top_level = name.partition(".")[0]
-        if top_level in sys.stdlib_module_names or top_level == "__main__":
+        if _installed.get(name) is module or name == "__main__":
             continue
+        top_level = name.partition(".")[0]
         location = _location_of(module)
-        is_candidate = top_level in names or location.startswith(prefixes)
-        if is_candidate and location and is_users_file(location):
+        if top_level in sys.stdlib_module_names or (location and not is_users_file(location)):
+            _installed[name] = module
+        elif location and (top_level in names or location.startswith(prefixes)):
             removed[name] = sys.modules.pop(name)
     return removed
 
