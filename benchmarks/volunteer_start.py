@@ -86,7 +86,7 @@ def contestants(
     for form, built in forms.items():
         build.write_version(version, scratch / form, built)
         found[form] = Contestant([version.directory(scratch / form) / next(iter(built))], files)
-        compressed = sum(len(gzip.compress(data)) for data in built.values())
+        compressed = sum(len(gzip.compress(data, compresslevel=6)) for data in built.values())
         sizes[form] = f"{sum(map(len, built.values())):,} bytes, {compressed:,} with gzip"
     return found, sizes
 

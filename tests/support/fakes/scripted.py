@@ -162,6 +162,8 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(PROGRAM_FILES, "is_recording", True)
     # Do not count the test modules as part of the program when runs are compared.
     monkeypatch.setattr(conditions, "users_file", lambda module: "")
+    # Nor PyBOINC's checkout as its repository, of which Git would read every file in each run.
+    monkeypatch.setattr(conditions, "git_commit", lambda root: "")
     _hide_other_tests(monkeypatch)
     return project
 

@@ -23,10 +23,11 @@ PROJECT = "127.0.0.1_test"
 
 def until(happens: Callable[[], Any], seconds: float = TIMEOUT) -> Any:
     """Call *happens* until it returns a true value, and return that value.  Fail on timeout."""
-    deadline = time.monotonic() + seconds
+    start = time.monotonic()
     while not (result := happens()):
-        assert time.monotonic() < deadline, "it did not happen"
-        time.sleep(0.005)
+        waited = time.monotonic() - start
+        assert waited < seconds, "it did not happen"
+        time.sleep(min(0.005 + waited / 20, 0.1))  # a long wait must leave the processor to others
     return result
 
 

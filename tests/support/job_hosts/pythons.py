@@ -6,6 +6,7 @@ version really works.  For the other platforms it holds dummy files in the right
 
 from __future__ import annotations
 
+import functools
 import io
 import os
 import re
@@ -13,6 +14,7 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
+import tempfile
 from collections.abc import Iterator, Mapping
 from hashlib import sha256
 from pathlib import Path
@@ -102,7 +104,7 @@ def packed(tree: Mapping[str, bytes], links: Mapping[str, str] = _LINKS) -> byte
 def this_python() -> Iterator[tuple[str, bytes]]:
     """Yield the path in an archive and the content of each file of the running Python."""
     program = Path(sys.base_exec_prefix, "bin", f"python{PYTHON_VERSION}")
-    yield f"bin/python{PYTHON_VERSION}", program.read_bytes()
+    yield f"bin/python{PYTHON_VERSION}", _stripped(program)
     shared = Path(sysconfig.get_config_var("LIBDIR"), str(sysconfig.get_config_var("INSTSONAME")))
     if shared.suffix != ".a" and shared.is_file():
         yield f"lib/{shared.name}", shared.read_bytes()
@@ -119,4 +121,14 @@ def this_python() -> Iterator[tuple[str, bytes]]:
         )
         for name in sorted(names):
             path = Path(folder, name)
-            yield f"{_LIBRARY}/{path.relative_to(library).as_posix()}", path.read_bytes()
+            data = _stripped(path) if path.suffix == ".so" else path.read_bytes()
+            yield f"{_LIBRARY}/{path.relative_to(library).as_posix()}", data
+
+
+@functools.cache
+def _stripped(binary: Path) -> bytes:
+    """Return *binary* without debug information, which is most of it and slow to compress."""
+    with tempfile.TemporaryDirectory() as directory:
+        copy = Path(directory, binary.name)
+        subprocess.run(["objcopy", "--strip-debug", binary, copy], check=True)
+        return copy.read_bytes()

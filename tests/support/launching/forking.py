@@ -148,6 +148,7 @@ class Server:
             process_group=0,
         )
         server_end.close()
+        self.pid = self._process.pid
         self.address = self._control.recv(100)
 
     def close(self, wait):

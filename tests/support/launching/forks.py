@@ -16,6 +16,7 @@ import builtins
 import fcntl
 import gc
 import io
+import json
 import marshal
 import os
 import posix
@@ -43,7 +44,20 @@ from pyboinc.slave_detection import USERS_PATH
 
 HOOKS = SUPPORT / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
-PROBES = Path(__file__).parent / "probes.py"
+HELPERS = Path(__file__).parent / "helpers.py"
+
+OWN = re.compile(
+    r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
+    r"|(PATH|TMPDIR|PYTHONDONTWRITEBYTECODE|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
+    r"|NUMBERS|END|COLOUR|SEED|METAL|ELSEWHERE|BOINC_KILL|AS_RELEASED|ACTIVATED"
+    r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
+    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
+)
+"""Matches the variables that do not affect Python's start-up, and so may differ in a fork.
+
+joblib and scikit-learn set the KMP_ variables on import.  Most names that are listed in full are
+used by programs in tests.  Add a new one, or each run with it takes several times as long.
+"""
 
 WARM = (
     "shipping.archive.packing backends.boinc.backend backends.local server.emulated.server "
@@ -342,37 +356,73 @@ def fork_keepers() -> None:
 def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> forking.Fork | None:
     """Fork the keeper that *arguments* describe; return None if it needs another environment."""
     environ = options["env"]
-    # A fork keeps its parent's hash seed despite PYTHONHASHSEED. Tests that depend on the seed
-    # start a fresh interpreter.
-    ignored = "PYTHONHASHSEED", USERS_PATH
-    if keepers is None:
-        return None
-    if any(name not in ignored for name, _ in environ.items() ^ keepers.environ.items()):
-        return None
+    if arguments[-1].startswith("pyboinc_simulator."):  # what it is to preload
+        server = _simulators_server(environ, str(KEEPERS))
+    else:
+        # A fork keeps its parent's hash seed despite PYTHONHASHSEED. Tests that depend on the seed
+        # start a fresh interpreter.
+        ignored = "PYTHONHASHSEED", USERS_PATH
+        if keepers is None:
+            return None
+        if any(name not in ignored for name, _ in environ.items() ^ keepers.environ.items()):
+            return None
+        server = keepers
     message = marshal.dumps((list(arguments), os.getcwd(), environ))
-    return forking.Fork(keepers.address, message, [*options["pass_fds"], 2])
+    return forking.Fork(server.address, message, [*options["pass_fds"], 2])
 
 
-_probe_servers: dict[frozenset[tuple[str, str]], forking.Server] = {}
-"""The servers that fork probes (see ``probes.py``), by the variables that affect Python's start."""
+PROBE = "pyboinc_simulator.probes.probe_process"
+FORK_SERVER = "pyboinc_simulator.campaign.masters.fork_server"
+
+_simulators_servers: dict[object, forking.Server] = {}
 
 
-def close_probe_servers() -> None:
-    """Stop the servers that have forked this process's probes."""
-    while _probe_servers:
-        _probe_servers.popitem()[1].close(wait=True)
+def _simulators_server(environ: Mapping[str, str], *command: str) -> forking.Server:
+    """Return a server that runs *command*, with the variables that affect Python's start."""
+    variables = {name: value for name, value in environ.items() if not OWN.match(name)}
+    if PROBE in command:
+        del variables["HOME"]  # which is in each job's slot
+    key = command, frozenset(variables.items())
+    if key not in _simulators_servers:
+        _simulators_servers[key] = forking.Server([sys.executable, "-P", *command], environ)
+    return _simulators_servers[key]
+
+
+def start_simulators_servers() -> None:
+    """Start the servers that nearly every simulation needs, for all forks of this process."""
+    from pyboinc.worker import processes
+
+    # The numbers are the simulator's, which a master must not find imported.
+    for seed in "1606055788", "3734457297":
+        environ = {**processes.environment(), "PYTHONHASHSEED": seed}
+        _simulators_server(environ, str(HELPERS), FORK_SERVER)
+    variables = {"PYTHONHASHSEED": "1", "PYTHONBREAKPOINT": "0"}
+    _simulators_server(processes.slave_environment() | variables, str(KEEPERS))
+
+
+def close_simulators_servers() -> None:
+    while _simulators_servers:
+        _simulators_servers.popitem()[1].close(wait=True)
+
+
+def _forked_fork_server(preload: Sequence[str], stdin: Any, env: dict[str, str]) -> forking.Fork:
+    server = _simulators_server(env, str(HELPERS), FORK_SERVER)
+    message = marshal.dumps((preload, os.getcwd(), env))
+    return forking.Fork(server.address, message, [stdin.fileno(), 1, 2])
 
 
 class ForkedProbe:
     """Stands in for :class:`subprocess.Popen` when the simulator starts a probe."""
 
     def __init__(self, order: str, cwd: str, env: dict[str, str], stderr: IO[bytes], **_: Any):
-        key = frozenset(item for item in env.items() if not re.match("PYBOINC_|HOME$", item[0]))
-        if key not in _probe_servers:
-            _probe_servers[key] = forking.Server([sys.executable, "-P", str(PROBES)], env)
+        from pyboinc_simulator.probes.probe import ProbeOrder
+
+        server = _simulators_server(env, str(HELPERS), PROBE)
+        order = json.dumps(ProbeOrder(*json.loads(order))._replace(parent=server.pid))
         reader, self._lifeline = os.pipe()
-        message = marshal.dumps((order, cwd, env))
-        self._fork = forking.Fork(_probe_servers[key].address, message, [reader, stderr.fileno()])
+        with open(os.devnull, "wb") as stdout:
+            streams = [reader, stdout.fileno(), stderr.fileno()]
+            self._fork = forking.Fork(server.address, marshal.dumps(([order], cwd, env)), streams)
         os.close(reader)
         self.pid = self._fork.pid
         self.returncode: int | None = None
@@ -391,7 +441,7 @@ class ForkedProbe:
 
 
 def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap ``processes.start_python`` so that servers, keepers and probes are forked.
+    """Wrap ``processes.start_python`` so that servers, keepers and helpers are forked.
 
     The server is forked from the master, in which another thread may be waiting for results.
     """
@@ -401,6 +451,8 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
             return forked
         if what == "a probe" and not options["pass_fds"]:
             return ForkedProbe(arguments[-1], **options)
+        if FORK_SERVER in arguments:
+            return _forked_fork_server(arguments[2:], **options)
         if arguments[1:2] and arguments[1] in SERVERS and not options["pass_fds"]:
             try:
                 return ForkedServer([sys.executable, "-P", *arguments], **options)

@@ -20,19 +20,28 @@ from pyboinc.worker.boot import main
 del sys.modules["pyboinc.worker.boot"]  # which is __main__ in a keeper
 OF_A_KEEPER = set(sys.modules)
 
-import dataclasses  # noqa: E402, F401  # which most programs have preloaded
+IMPORTED_BY = {
+    "dataclasses": "dataclasses",  # which most programs have preloaded
+    "pyboinc_simulator.probes.preload": "json typing pathlib tempfile subprocess urllib.parse",
+}
+"""Slow standard modules, by the module that imports them.  The second imports the first, too."""
 
-PRELOADED = {name: sys.modules.pop(name) for name in sys.modules.keys() - OF_A_KEEPER}
+PRELOADED = {}
+for importer, names in IMPORTED_BY.items():
+    for name in names.split():
+        import_module(name)
+    PRELOADED[importer] = {name: sys.modules[name] for name in sys.modules.keys() - OF_A_KEEPER}
+for name in sys.modules.keys() - OF_A_KEEPER:
+    del sys.modules[name]
 
 
 class Importing:
-    """Stands in for importlib in a fork server: to import these modules takes 30 ms."""
+    """Stands in for importlib in a fork server: to import these modules takes up to 80 ms."""
 
     @staticmethod
     def import_module(name):
         """Import a module that is to be preloaded."""
-        if name == "dataclasses":
-            sys.modules.update(PRELOADED)
+        sys.modules.update(PRELOADED.get(name, {}) | sys.modules)
         return import_module(name)
 
 

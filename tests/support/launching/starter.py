@@ -15,7 +15,6 @@ from __future__ import annotations
 import functools
 import marshal
 import os
-import re
 import select
 import signal
 import subprocess
@@ -34,19 +33,6 @@ if TYPE_CHECKING:
     import pytest
 
 _PYTHON = sys.executable
-
-OWN = re.compile(
-    r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
-    r"|(PATH|TMPDIR|PYTHONDONTWRITEBYTECODE|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
-    r"|NUMBERS|END|COLOUR|SEED|METAL|ELSEWHERE|BOINC_KILL|AS_RELEASED|ACTIVATED"
-    r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
-    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
-)
-"""Matches the variables that do not affect Python's start-up, and so may differ in a fork.
-
-joblib and scikit-learn set the KMP_ variables on import.  Most names that are listed in full are
-used by programs in tests.  Add a new one, or each run with it takes several times as long.
-"""
 
 WITHOUT_FORKING = {"PYTHON_WHOLE": "1"}
 """Add this to an environment to disable forking, so each process is a fresh interpreter."""
@@ -170,7 +156,7 @@ class Starter:
         names = environ.keys() | self.environ.keys()
         unchanged = {name for name in names if environ.get(name) == self.environ.get(name)}
         unchanged |= {name for name in names if environ.get(name) == ENVIRONMENT.get(name)}
-        return all(OWN.match(name) for name in names - unchanged)
+        return all(forks.OWN.match(name) for name in names - unchanged)
 
     def start(
         self, command: Sequence[str], workdir: str, environ: Mapping[str, str], stdin: int
@@ -282,4 +268,5 @@ if __name__ == "__main__":
     del sys.path[0]
     forks.make_ready()
     forks.fork_keepers()
+    forks.start_simulators_servers()
     forking.Forking(_become, int(sys.argv[1]), in_groups=True).serve()

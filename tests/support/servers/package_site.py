@@ -8,9 +8,11 @@ import os
 import shutil
 import zipfile
 from collections.abc import Mapping, Sequence
+from gzip import compress
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,7 +22,7 @@ from pyboinc.lab.backend import package_sender
 from pyboinc.lab.backend.package_sender import PackageSender
 from pyboinc.lab.server.lab_batch import LabBatch
 from pyboinc.lab.server.members.master_requests import Packages
-from pyboinc.lab.server.packages import wheel_store
+from pyboinc.lab.server.packages import version_builder, wheel_store
 from pyboinc.lab.server.packages.program_packages import ProgramPackages
 from pyboinc.lab.server.packages.version_builder import VersionBuilder
 from pyboinc.server.web.schemas import validate
@@ -95,6 +97,10 @@ class Site:
 
         monkeypatch.setattr(wheel_store, "_run_pip", record)
         monkeypatch.setattr(package_sender, "_FIRST_POLL_SECONDS", 0.05)
+        # These tests download no app version, so its compressed copy need not be small.
+        monkeypatch.setattr(
+            version_builder, "gzip", SimpleNamespace(compress=lambda data, **_: compress(data, 0))
+        )
         self.build()
         self.start_packages()
 

@@ -44,7 +44,7 @@ def _get_fork_server(hash_seed: int, preload: Sequence[str]) -> ForkServer:
 def _close_all() -> None:
     for server in _fork_servers.values():
         ForkServer.close(server)
-    forks.close_probe_servers()
+    forks.close_simulators_servers()
     if forks.keepers is not None:
         forks.keepers.close(wait=True)
 
