@@ -144,6 +144,7 @@ class Server:
             [*command, str(server_end.fileno())],
             pass_fds=[server_end.fileno()],
             env=environ,
+            cwd="/",  # a process in a test's directory would be killed if that test fails
             stdin=subprocess.DEVNULL,
             process_group=0,
         )

@@ -44,7 +44,7 @@ from pyboinc.slave_detection import USERS_PATH
 
 HOOKS = SUPPORT / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
-HELPERS = Path(__file__).parent / "helpers.py"
+HELPERS = "-c", "import sys; exec(open(sys.argv[1]).read())", str(KEEPERS.with_name("helpers.py"))
 
 OWN = re.compile(
     r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
@@ -395,7 +395,7 @@ def start_simulators_servers() -> None:
     # The numbers are the simulator's, which a master must not find imported.
     for seed in "1606055788", "3734457297":
         environ = {**processes.environment(), "PYTHONHASHSEED": seed}
-        _simulators_server(environ, str(HELPERS), FORK_SERVER)
+        _simulators_server(environ, *HELPERS, FORK_SERVER)
     variables = {"PYTHONHASHSEED": "1", "PYTHONBREAKPOINT": "0"}
     _simulators_server(processes.slave_environment() | variables, str(KEEPERS))
 
@@ -406,7 +406,7 @@ def close_simulators_servers() -> None:
 
 
 def _forked_fork_server(preload: Sequence[str], stdin: Any, env: dict[str, str]) -> forking.Fork:
-    server = _simulators_server(env, str(HELPERS), FORK_SERVER)
+    server = _simulators_server(env, *HELPERS, FORK_SERVER)
     message = marshal.dumps((preload, os.getcwd(), env))
     return forking.Fork(server.address, message, [stdin.fileno(), 1, 2])
 
@@ -417,7 +417,7 @@ class ForkedProbe:
     def __init__(self, order: str, cwd: str, env: dict[str, str], stderr: IO[bytes], **_: Any):
         from pyboinc_simulator.probes.probe import ProbeOrder
 
-        server = _simulators_server(env, str(HELPERS), PROBE)
+        server = _simulators_server(env, *HELPERS, PROBE)
         order = json.dumps(ProbeOrder(*json.loads(order))._replace(parent=server.pid))
         reader, self._lifeline = os.pipe()
         with open(os.devnull, "wb") as stdout:

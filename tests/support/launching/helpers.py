@@ -4,10 +4,10 @@ Python's start and imports are most of what a probe or a fork server costs, and 
 dozens.  The rest is as for a user: each is a process and a session of its own, with the same hash
 seed, environment and modules, and imports the user's packages by itself.  Only its parent differs.
 
-    python -P helpers.py MODULE CONTROL
+    python -P -c "import sys; exec(open(sys.argv[1]).read())" helpers.py MODULE CONTROL
 
-Each fork runs ``python -P -m MODULE``.  The server ends when the other end of CONTROL, a socket, is
-closed.
+Run as a script, this file would be taken for the user's program.  Each fork runs ``python -P -m
+MODULE``.  The server ends when the other end of CONTROL, a socket, is closed.
 """
 
 import gc
@@ -17,15 +17,13 @@ import runpy
 import sys
 from types import ModuleType
 
-SUPPORT = os.path.dirname(os.path.dirname(__file__))
-MODULE = sys.argv[1]
+_, FILE, MODULE, CONTROL = sys.argv
 
-del __file__  # or PyBOINC would take this for the user's program
 __import__(MODULE)
 del sys.modules[MODULE]  # which is __main__ in a helper
 OF_A_HELPER = set(sys.modules)
 
-sys.path.insert(0, SUPPORT)
+sys.path.insert(0, os.path.dirname(os.path.dirname(FILE)))
 from launching import compiled_library, forking  # noqa: E402
 
 del sys.path[0]
@@ -57,7 +55,7 @@ def serve():
     """Return whether this process is a fork, rather than the server at its end."""
     gc.freeze()
     try:
-        forking.Forking(become, int(sys.argv[2])).serve()
+        forking.Forking(become, int(CONTROL)).serve()
     except Forked:
         return True
     return False

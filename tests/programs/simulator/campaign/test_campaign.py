@@ -46,12 +46,14 @@ from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
 from runs.cli_apps import run_cli
 from runs.masters import MASTER, Workdir
+from simulations.quick_simulations import REAL_START_PYTHON
 from source import ROOT
 
 from pyboinc import codec
 from pyboinc.errors import BackendError
 from pyboinc.shipping.archive import packing
 from pyboinc.shipping.validation.differences import describe_difference
+from pyboinc.worker import processes
 
 Simulate = Callable[..., Any]
 EXAMPLES = ROOT / "examples"
@@ -204,7 +206,8 @@ def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- processes
 
 
-def test_dead_fork_server_is_reported() -> None:
+def test_dead_fork_server_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "start_python", REAL_START_PYTHON)
     server = ForkServer(0, ())
     server.connect()
     assert server._running is not None
@@ -219,6 +222,7 @@ def test_dead_fork_server_is_reported() -> None:
 
 
 def test_fork_server_launch_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "start_python", REAL_START_PYTHON)
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
     server = ForkServer(0, ())
     with pytest.raises(BackendError, match="a master cannot be started: No such file"):
