@@ -23,6 +23,7 @@ import posix
 import re
 import runpy
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -41,6 +42,7 @@ from source import SUPPORT, TESTS
 
 from launching import forking
 from pyboinc.slave_detection import USERS_PATH
+from pyboinc.system.polling import wait_readable
 
 HOOKS = SUPPORT / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
@@ -279,23 +281,40 @@ def _flush() -> bool:
 
 
 class ForkedServer:
-    """Stands in for :class:`subprocess.Popen` when a master starts a server."""
+    """Stands in for :class:`subprocess.Popen` when a master or a supervisor starts a server."""
 
-    def __init__(self, command: Sequence[str], stdin: int, **_: Any) -> None:
+    def __init__(self, command: Sequence[str], stdin: int, pass_fds: Sequence[int]) -> None:
         from pyboinc.worker import processes
 
         environ = processes.environment()
         self.pid = os.fork()
         if self.pid == 0:
+            for descriptor in pass_fds:
+                os.set_inheritable(descriptor, True)
             _serve(command, environ, (stdin, 1, 2))
-        self._code: int | None = None
+        self.returncode: int | None = None
 
-    def wait(self) -> int:
+    def poll(self) -> int | None:
+        """Return the exit code, or None if the server is still running."""
+        return self._reap(os.WNOHANG)
+
+    def wait(self, timeout: float | None = None) -> int | None:
         """Wait for its end, and return its exit code."""
-        if self._code is None:
-            _, status = os.waitpid(self.pid, 0)
-            self._code = os.waitstatus_to_exitcode(status)
-        return self._code
+        if self.returncode is None and timeout is not None:
+            with open(forking.open_pidfd(self.pid), "rb") as process:
+                if not wait_readable([process], timeout):
+                    raise subprocess.TimeoutExpired("server", timeout)
+        return self._reap(0)
+
+    def kill(self) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, signal.SIGKILL)
+
+    def _reap(self, options: int) -> int | None:
+        if self.returncode is None:
+            ended, status = os.waitpid(self.pid, options)
+            self.returncode = os.waitstatus_to_exitcode(status) if ended else None
+        return self.returncode
 
 
 def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence[int]) -> NoReturn:
@@ -453,7 +472,7 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
             return ForkedProbe(arguments[-1], **options)
         if FORK_SERVER in arguments:
             return _forked_fork_server(arguments[2:], **options)
-        if arguments[1:2] and arguments[1] in SERVERS and not options["pass_fds"]:
+        if arguments[1:2] and arguments[1] in SERVERS:
             try:
                 return ForkedServer([sys.executable, "-P", *arguments], **options)
             except OSError as error:  # the real function reports a failed fork

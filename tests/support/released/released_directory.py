@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 from hashlib import sha256
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -43,9 +41,8 @@ class Released:
 
     def run_pool(self, *flags: str, trusts: bool = True) -> CompletedProcess[str]:
         """Run ``measure.py``, which reuses the release's results only if it *trusts* them."""
-        command = [sys.executable, "measure.py", "--workers=1", *flags]
-        command += ["--trust-old-results"] if trusts else []
-        return subprocess.run(command, cwd=self.path, capture_output=True, text=True, check=False)
+        trust = ["--trust-old-results"] if trusts else []
+        return self.run(*flags, *trust, script="measure.py")
 
     def sources(self) -> dict[str, str]:
         """Return the text of each of the program's modules."""

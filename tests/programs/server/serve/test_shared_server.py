@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 from job_hosts.fake_client import FakeClient
-from launching.starter import Process
+from launching.starter import WITHOUT_FORKING, Process
 from runs import other_processes
 from runs.cli_apps import run_cli
 from runs.masters import Workdir, finish
@@ -136,7 +136,7 @@ def test_server_outlives_successive_masters(tmp_path: Path) -> None:
 def test_master_continues_after_server_restart(tmp_path: Path) -> None:
     """First the project process is killed, and then its supervisor.  No job is repeated."""
     workdir = make_workdir(tmp_path / "job", 8)
-    server, address = serve(workdir)
+    server, address = serve(workdir, environ=WITHOUT_FORKING)  # a fork has no command of its own
     master = workdir.start(command=MASTER_COMMAND)
     until(has_jobs(workdir, 8), master, server)
     os.kill(project_pid_of(workdir), signal.SIGKILL)
