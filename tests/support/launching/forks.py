@@ -401,7 +401,8 @@ def _simulators_server(environ: Mapping[str, str], *command: str) -> forking.Ser
     variables = {name: value for name, value in environ.items() if not OWN.match(name)}
     if PROBE in command:
         del variables["HOME"]  # which is in each job's slot
-    key = command, frozenset(variables.items())
+    # A simulation may enter a mount namespace, outside which its mirror is empty.
+    key = command, frozenset(variables.items()), os.readlink("/proc/self/ns/mnt")
     if key not in _simulators_servers:
         _simulators_servers[key] = forking.Server([sys.executable, "-P", *command], environ)
     return _simulators_servers[key]
