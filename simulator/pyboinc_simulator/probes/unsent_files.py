@@ -71,7 +71,7 @@ class FileSupplier:
             return
         if os.path.lexists(path) or not observer.location():
             return
-        name = observer.name_of(path)
+        name = guard.name_without_mirror(observer.name_of(path), self._order.users_directory)
         original = self._original(name)
         if _is_data_file(original):
             observer.record_once(SlaveStep.LOOKUP, name)

@@ -148,6 +148,18 @@ def original_of(path: str) -> str:
     return _GUARD.redirector.view.original(os.path.normpath(path)) if _GUARD.redirector else path
 
 
+def name_without_mirror(name: str, directory: str) -> str:
+    """Return *name*, which is relative to the mirror of *directory*, as valid for the original.
+
+    A name that leads out of the mirror, as that of the home directory does, becomes absolute.
+    """
+    if not _GUARD.redirector:
+        return name
+    view = _GUARD.redirector.view
+    path = os.path.normpath(os.path.join(view.mirrored(directory), name))
+    return name if path.startswith(view.mirror) else path
+
+
 def start_up(namespace: dict[str, Any], is_job: bool) -> None:
     """Guard a new Python, whose ``sitecustomize`` has the globals *namespace*."""
     # Without its file, a pool does not take that module for one of the user's.

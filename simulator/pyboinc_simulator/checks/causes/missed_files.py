@@ -9,7 +9,9 @@ from __future__ import annotations
 import json
 import os
 from dataclasses import replace
+from pathlib import Path
 
+from pyboinc.utils.introspection.user_code import is_shared_folder
 from pyboinc.utils.messages.formatting import excerpt_line, shorten_list
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.checks.findings import Finding, Severity
@@ -120,8 +122,10 @@ def _explain(jobs: JobExperiments, job: int, probe: Probe, finding: Finding) -> 
         return finding
     # Other jobs are likely to need the files beside these.  A folder alone may not do, because a
     # file that looks like a secret is sent only by name.
-    folders = {os.path.dirname(file.subject) or file.subject for file in needed}
-    included = sorted(folders | {file.subject for file in needed[:_MAX_NAMES_SHOWN]})
+    directory = jobs.experiments.campaign.program.directory
+    folders = {_own_folder(file.subject, directory) or file.subject for file in needed}
+    subjects = folders | {file.subject for file in needed[:_MAX_NAMES_SHOWN]}
+    included = sorted(map(_with_tilde, subjects))
     receiver = "the pool" if jobs.experiments.baseline.uses_executor else "pyboinc_master"
     fix = (
         f"Give include={json.dumps(included, ensure_ascii=False)} to {receiver}, and add any such "
@@ -130,9 +134,22 @@ def _explain(jobs: JobExperiments, job: int, probe: Probe, finding: Finding) -> 
     return replace(finding, fix=fix)
 
 
+def _own_folder(name: str, directory: Path) -> str:
+    """Return the folder of the file *name*, unless that is *directory* or one like ``~``."""
+    folder = os.path.dirname(name)
+    return "" if is_shared_folder(str(directory / folder)) else folder
+
+
 def _supplied(result: ProbeResult) -> list[ProbeObservation]:
     return [*result.observed(SlaveStep.LOOKUP), *result.observed(SlaveStep.COPIED)]
 
 
 def _names_of(files: list[ProbeObservation]) -> str:
-    return shorten_list(list(dict.fromkeys(file.subject for file in files)), _MAX_NAMES_SHOWN)
+    names = dict.fromkeys(_with_tilde(file.subject) for file in files)
+    return shorten_list(list(names), _MAX_NAMES_SHOWN)
+
+
+def _with_tilde(name: str) -> str:
+    """Spell a path in the home directory from ``~``, which is how a job must get it."""
+    home = os.path.expanduser("~/")
+    return f"~/{name.removeprefix(home)}" if name.startswith(home) else name

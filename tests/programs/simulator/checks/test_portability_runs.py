@@ -116,6 +116,33 @@ def test_file_without_which_a_job_fails_is_named(tmp_path: Path) -> None:
     assert "depends on template, which" in finding["cause"]
 
 
+LOOKS_INTO_HOME = """\
+import os
+from pyboinc import Pool
+
+def has_gain(number):
+    return os.path.exists(os.path.expanduser("~/gain.txt"))
+
+if __name__ == "__main__":
+    with Pool() as pool:
+        print(pool.map(has_gain, range(2)))
+"""
+
+
+def test_missed_file_outside_the_project_is_named_so_that_it_can_be_sent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = tmp_path / "home"
+    home.mkdir()
+    (home / "gain.txt").write_text("2")
+    monkeypatch.setenv("HOME", str(home))
+    (finding,) = findings_of(tmp_path, {"app_master.py": LOOKS_INTO_HOME})
+    assert finding["cause"].startswith("it looks for ~/gain.txt, which")
+    assert finding["fix"].startswith('Give include=["~/gain.txt"] to')
+    followed = LOOKS_INTO_HOME.replace("Pool()", 'Pool(include=["~/gain.txt"])')
+    assert findings_of(tmp_path, {"app_master.py": followed}) == []
+
+
 @pytest.mark.linux
 @pytest.mark.parametrize("code", ["subprocess.getoutput('cat PATH')", "len('PATH')"])
 def test_absolute_path_is_named_only_if_a_subprocess_needs_it(tmp_path: Path, code: str) -> None:
