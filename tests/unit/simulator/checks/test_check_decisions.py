@@ -105,17 +105,21 @@ def test_file_is_appended_again_only_if_a_restart_makes_it_longer(is_appended, s
     assert _LeftoverSearch._is_appended_again(search, "log") is expected
 
 
-def test_missed_file_is_narrowed_down_to_the_one_that_matters(monkeypatch):
+def test_missed_file_is_narrowed_down_to_the_one_that_matters(monkeypatch, tmp_path):
     def has_same_effect(jobs, job, probe, limited):
         return "data/b.csv" in limited.only_files
 
     monkeypatch.setattr(missed_files, "has_same_effect", has_same_effect)
     looked_for = ProbeObservation(SlaveStep.LOOKUP, "a.csv", "fit.py:3", {})
     copied = ProbeObservation(SlaveStep.COPIED, "data/b.csv", "fit.py:5", {})
+    (tmp_path / "data").mkdir()
     jobs = SimpleNamespace(
         probe=lambda job, probe: result_with(looked_for, copied),
         succeeded=lambda candidates: [],
-        experiments=SimpleNamespace(baseline=SimpleNamespace(uses_executor=True)),
+        experiments=SimpleNamespace(
+            baseline=SimpleNamespace(uses_executor=True),
+            campaign=SimpleNamespace(program=SimpleNamespace(directory=tmp_path)),
+        ),
     )
 
     finding = missed_files._explain(jobs, 0, Probe(), Finding("", Severity.ERROR, ""))
